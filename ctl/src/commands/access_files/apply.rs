@@ -3,6 +3,7 @@
 use std::io;
 
 use vaylix_admin_proto::v1::GetMaintenanceModeRequest;
+use vaylix_proto::Code;
 
 use super::options::Apply;
 use super::report::{Report, step_lines};
@@ -98,18 +99,25 @@ async fn execute(session: &mut Session, steps: &[Step], state: &State) -> Result
     let mut progress = Progress::new("applying".to_owned(), steps.len() as u64);
     let mut done_count = 0;
     for group in steps.chunks(STEPS_PER_TOKEN) {
-        let mut execute_group = async |client: &mut Client| {
-            for step in group {
-                requests::execute(client, step, state).await?;
+        let group_end = done_count + group.len();
+        let mut finish_group = async |client: &mut Client| -> Result<(), Error> {
+            while done_count < group_end {
+                requests::execute(client, &steps[done_count], state).await?;
                 done_count += 1;
                 progress.add(1);
             }
             Ok(())
         };
-        let executed = if group.len() == STEPS_PER_TOKEN {
-            session.client.with_login_token(execute_group).await
+        let executed = if group.len() < STEPS_PER_TOKEN {
+            finish_group(&mut session.client).await
         } else {
-            execute_group(&mut session.client).await
+            match session.client.with_login_token(&mut finish_group).await {
+                // The step was redirected to a new leader, which does not know the token and has not executed it.
+                Err(error) if error.is(Code::AuthenticationRequired) => {
+                    finish_group(&mut session.client).await
+                }
+                executed => executed,
+            }
         };
         if let Err(error) = executed {
             progress.interrupt()?;
