@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use vaylix_engine::state::SystemRecords;
-use vaylix_proto::{Permission, Text};
+use vaylix_proto::Text;
 
+use super::permissions::config;
 use crate::Policy;
 use crate::record::{self, ROLE_PREFIX, Role, TOKEN_PREFIX, Token, USER_PREFIX, User};
 
@@ -59,7 +60,7 @@ fn check_index(policy: &Policy) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(config(16))]
 
     #[test]
     fn an_updated_policy_agrees_with_its_records(
@@ -90,9 +91,10 @@ proptest! {
             let affected = policy.affected_users(&next);
             for name in policy.users.keys().chain(next.users.keys()) {
                 prop_assert_eq!(next.has_writer_besides(name), writers.iter().any(|writer| *writer != name));
-                let differs = next.exceeds(&policy, name, Permission::Read)
-                    || policy.exceeds(&next, name, Permission::Write);
-                prop_assert!(!differs || affected.contains(name));
+                let user = policy.users.get(name);
+                let mut roles = user.iter().flat_map(|user| &user.roles);
+                let has_changed_role = roles.any(|role| policy.roles.get(&**role) != next.roles.get(&**role));
+                prop_assert_eq!(affected.contains(name), user != next.users.get(name) || has_changed_role);
             }
 
             // A planned change edits the tables directly.

@@ -289,8 +289,8 @@ fn span_of_prefix(prefix: &[u8]) -> Span {
 }
 
 /// A fixed seed, unless `PROPTEST_RNG_SEED` sets another.
-fn config() -> ProptestConfig {
-    let mut config = ProptestConfig { cases: 2048, failure_persistence: None, ..ProptestConfig::default() };
+pub(super) fn config(cases: u32) -> ProptestConfig {
+    let mut config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
     if matches!(config.rng_seed, RngSeed::Random) {
         config.rng_seed = RngSeed::Fixed(1);
     }
@@ -298,7 +298,7 @@ fn config() -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(config(2048))]
 
     #[test]
     fn a_covered_prefix_has_no_key_that_is_denied_singly(
