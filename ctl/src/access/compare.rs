@@ -92,7 +92,8 @@ struct Comparer<'a> {
 impl<'a> Comparer<'a> {
     /// Returns the owned objects that the files do not list.
     fn objects(&mut self) -> BTreeSet<&'a Object> {
-        let (files, before) = (self.files, &self.state.access);
+        let files = self.files;
+        let before = &self.state.access;
         let mut ownership = Ownership::new(&files.owned_names, files.access.objects.iter().map(Object::name));
         let mut unlisted = BTreeSet::new();
 
@@ -120,7 +121,8 @@ impl<'a> Comparer<'a> {
     }
 
     fn links(&mut self, unlisted: &BTreeSet<&Object>) {
-        let (files, before) = (self.files, &self.state.access);
+        let files = self.files;
+        let before = &self.state.access;
         let lists_administrators = lists_administrators(files);
         let is_listed = |object: &Object| files.access.objects.contains(object);
 
@@ -173,7 +175,8 @@ impl<'a> Comparer<'a> {
     }
 
     fn prefixes(&mut self) {
-        let (files, before) = (self.files, &self.state.access);
+        let files = self.files;
+        let before = &self.state.access;
         let mut ownership =
             Ownership::new(&files.owned_prefixes, files.prefix_places.keys().map(String::as_str));
 

@@ -30,7 +30,9 @@ fn create_user(cluster: &Cluster) {
     call(cluster, &Command::CreateUser { user: USER.into(), password: PASSWORD.into() });
     call(cluster, &Command::CreateRole { role: USER.into() });
     for permission in ["read", "write"] {
-        let (permission, pattern, role) = (permission.into(), KEY.into(), USER.into());
+        let permission = permission.into();
+        let pattern = KEY.into();
+        let role = USER.into();
         call(cluster, &Command::GrantPermission { permission, pattern, role });
     }
     call(cluster, &Command::GrantRole { role: USER.into(), user: USER.into() });
@@ -59,7 +61,8 @@ fn await_full_window(trial: &mut Trial) -> usize {
 fn revoke_and_grant(trial: &mut Trial, counting: &Counting) {
     await_full_window(trial);
     call(&trial.cluster, &Command::RevokeRole { role: USER.into(), user: USER.into() });
-    let (value, denied) = (counter(&trial.cluster), counting.denied());
+    let value = counter(&trial.cluster);
+    let denied = counting.denied();
     // The leader confirms each denial with a round of heartbeats, so a whole burst can outlast one wait.
     for count in denied..=denied + BURST {
         wait::until("a write is denied", || (counting.denied() > count).then_some(()));

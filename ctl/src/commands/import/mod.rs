@@ -1,8 +1,8 @@
 //! `import etcd`: copies the keys and leases of a running etcd, or of a [snapshot], into an empty cluster.
 //!
 //! One restore brings all keys and [leases], so an import is complete or has changed nothing. It keeps the
-//! versions and the order of creation, and lifts the revision far above etcd's: a client with a revision of etcd gets "compacted", never
-//! wrong data. Below feature level 6, the leases follow [step by step](stepwise).
+//! versions and the order of creation, and lifts the revision far above etcd's: a client with a revision of
+//! etcd gets "compacted", never wrong data. Below feature level 6, the leases follow [step by step](stepwise).
 
 mod document;
 mod etcd;
