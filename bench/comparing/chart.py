@@ -1,18 +1,18 @@
 """The README's chart: Vaylix's speed as a multiple of etcd's, as SVG."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping
 from html import escape
 
-from .tables import OPERATIONS, Row, rounded
+from .rows import OPERATIONS, Row, rounded
 
 # The choice does not depend on the results, so a row that Vaylix loses stays in the chart.
 LABELS = {
-    "get-64-2ms": "Reads, one client, 2 ms apart",
-    "put-64-2ms": "Writes, one client, 2 ms apart",
+    "get-64-2ms": "Reads, one client, 2 ms apart *",
+    "put-64-2ms": "Writes, one client, 2 ms apart *",
     "cluster-set": "Writes over VTP2",
-    "tls-put": "Writes, etcd API, Rust client",
-    "tls-get": "Reads, etcd API, Rust client",
+    "tls-put": "Writes, etcd API *",
+    "tls-get": "Reads, etcd API *",
     "go-put-1000": "Writes, etcd's Go client",
     "go-get-1000": "Reads, etcd's Go client",
     "go-watch-one": "Watches of one key",
@@ -61,21 +61,20 @@ def bar(row: Row, top: int, etcd_length: float) -> list[str]:
     ]
 
 
-def chart(measured: Sequence[Row]) -> str:
-    """`measured` must have a row for each of LABELS."""
-    by_name = {row.name: row for row in measured}
-    rows = [by_name[name] for name in LABELS]
+def chart(measured: Mapping[str, Row], etcd: str) -> str:
+    """`measured` must have a row for each of LABELS. `etcd` is the name and release of the other system."""
+    rows = [measured[name] for name in LABELS]
     etcd_length = BAR_LENGTH_MAX / max(1, *(row.speed_ratio for row in rows))
     etcd_x = round(BAR_START + etcd_length)
     height = HEADER + len(rows) * ROW_HEIGHT + 10
-    title = f"Speed as a multiple of {rows[0].peer}, on three nodes. Longer is faster."
+    title = f"Speed as a multiple of {etcd}, on three nodes. Longer is faster."
     machine = f"Servers and clients share one machine with {len(os.sched_getaffinity(0))} cores."
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {height}" role="img">',
         f"<title>{escape(title)}</title><style>{STYLE}</style>",
         f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="6" class="page"/>',
         text(20, 30, "bold", title),
-        text(20, 50, "note", machine),
+        text(20, 50, "note", f"{machine} * With a login and TLS on both sides."),
         text(etcd_x - 14, HEADER - 14, "note", "etcd"),
         text(OURS_END, HEADER - 14, "end bold", "Vaylix"),
         text(THEIRS_END, HEADER - 14, "end note", "etcd"),

@@ -1,6 +1,7 @@
 """Client pauses during the gray failures of tests/robustness. It runs under tests/robustness/isolate."""
 
 import itertools
+import json
 import os
 import shutil
 import time
@@ -64,12 +65,18 @@ def compare(options: Options) -> None:
     if unknown := set(options.fault or ()) - set(FAILURES):
         raise HarnessError(f"there is no fault {unknown.pop()}, only {', '.join(FAILURES)}", 2)
     servers = [options.only] if options.only else ["vaylix", "etcd"]
-    print_row("fault", "victim", "server", "API", *OPERATIONS, "longest")
+    if not options.json:
+        print_row("fault", "victim", "server", "API", *OPERATIONS, "longest")
     for fault, role in itertools.product(options.fault or FAILURES, options.role or ROLES):
         rounds: dict[tuple[str, str], list[list[Pause]]] = defaultdict(list)
         for _, server in itertools.product(range(options.rounds), servers):
             for api, pauses in measure(options, server, fault, role).items():
                 rounds[server, api].append(pauses)
+        longest: dict[str, dict[str, str]] = defaultdict(dict)
         for (server, api), figures in rounds.items():
             medians = [sorted(column)[len(column) // 2] for column in zip(*figures, strict=True)]
-            print_row(fault, role, server, api, *medians, max(medians))
+            longest[server][api] = str(max(medians))
+            if not options.json:
+                print_row(fault, role, server, api, *medians, max(medians))
+        if options.json:
+            print(json.dumps({"workload": f"gray-{fault}-{role}", **longest}))

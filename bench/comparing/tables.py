@@ -1,89 +1,162 @@
-"""The published tables as Markdown."""
+"""The published tables as Markdown. A row that was not measured has empty cells."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+import re
+from collections.abc import Iterator, Mapping
 
-ETCD_API = {
-    "go-put-1": "Go client: Put, 1 client",
-    "go-put-1000": "Go client: Put, 1 kB, 1,000 clients",
-    "go-put-large": "Go client: Put, 200 kB, 16 clients",
-    "go-get-1": "Go client: Range, 1 client",
-    "go-get-1000": "Go client: Range, 1,000 clients",
-    "go-renew": "Go client: lease renewals",
-    "go-watch-one": "Go client: Put to 1,000 watches of one key",
-    "go-watch-many": "Go client: Put among 10,000 watches",
-    "tls-put": "Rust client, TLS: Put",
-    "tls-compare-put": "Rust client, TLS: compare-and-put, 2 kB",
-    "tls-get": "Rust client, TLS: Range, 2 kB",
-}
-VTP2_CLUSTER = {"cluster-set": "VTP2, three nodes: writes"}
-SHARED_CLIENT = {
-    "get-64-2ms": "One shared client, 2 ms: reads",
-    "put-64-2ms": "One shared client, 2 ms: writes",
-}
-REDIS = {
-    "set-64-1": "VTP2, one node: writes",
-    "set-64-16": "VTP2, one node: writes in pipelines of 16",
-    "set-1-1": "VTP2, one node: single-client writes",
-    "get-64-1": "VTP2, one node: reads",
-    "get-64-16": "VTP2, one node: reads in pipelines of 16",
-}
-OPERATIONS = {
-    "backup": "save a backup",
-    "snapshot": "`etcdctl snapshot save`",
-    "replace": "replace a follower",
-    "kill-follower": "kill and start a follower",
-    "stop-follower": "stop and start a follower",
-    "kill-leader": "kill and start the leader",
-    "stop-leader": "stop and start the leader",
-    "restore": "restore into three new nodes",
-}
-TITLES = ETCD_API | VTP2_CLUSTER | SHARED_CLIENT | REDIS | OPERATIONS
+from harness.processes import HarnessError
+
+from . import rows
+from .rows import Row, rounded
+
+Rows = Mapping[str, Row]
 
 
-class Row(NamedTuple):
-    name: str
-    peer: str  # with its release
-    ours: Mapping[str, Any]
-    theirs: Mapping[str, Any]
-
-    @property
-    def speed_ratio(self) -> float:
-        """Above 1 if Vaylix is faster."""
-        if self.name in OPERATIONS:
-            return float(self.theirs["seconds"] / self.ours["seconds"])
-        return float(self.ours["requests_per_second"] / self.theirs["requests_per_second"])
-
-    def both(self, figure: str) -> str:
-        """Vaylix's figure, with that of the peer in parentheses."""
-        ours, theirs = self.ours.get(figure), self.theirs.get(figure)
-        return "" if ours is None or theirs is None else f"{rounded(ours)} ({rounded(theirs)})"
-
-    def line(self, *figures: str) -> str:
-        return line(TITLES[self.name], f"{self.speed_ratio:.2f}", *map(self.both, figures))
-
-
-def rounded(figure: float) -> str:
-    """Three significant digits, and two below 10: the others are noise."""
-    return f"{figure:.2g}" if figure < 9.95 else f"{float(f'{figure:.3g}'):,.0f}"
-
-
-def line(*cells: str) -> str:
-    return f"| {' | '.join(cells)} |"
+def line(*cells: object) -> str:
+    return f"| {' | '.join(map(str, cells))} |"
 
 
 def head(*titles: str) -> list[str]:
     return [line(*titles), "|---|" + "---:|" * (len(titles) - 1)]
 
 
-def tables(rows: Sequence[Row], megabytes: int) -> Iterator[str]:
-    """The table of the requests, that of the operations, and the rows that Vaylix loses."""
-    yield from head("Load", "Speed", "Requests/s", "p99, ms", "CPU, µs")
-    for row in (row for row in rows if row.name not in OPERATIONS):
-        yield row.line("requests_per_second", "p99_ms", "server_us")
-    yield ""
-    yield from head(f"{megabytes:,} MB", "Speed", "Seconds", "Peak MiB", "Write p99, ms", "Longest, ms")
-    for row in (row for row in rows if row.name in OPERATIONS):
-        yield row.line("seconds", "peak_mib", "p99_ms", "longest_ms")
-    if losses := [f"{TITLES[row.name]} ({row.peer})" for row in rows if row.speed_ratio < 1]:
-        yield f"\nThe README must name these losses: {'; '.join(losses)}."
+def cell(figures: Mapping[str, float | None], name: str) -> str:
+    figure = figures.get(name)
+    return "" if figure is None else rounded(figure)
+
+
+def ours(row: Row | None, name: str) -> str:
+    return cell(row.ours, name) if row else ""
+
+
+def both(row: Row | None, name: str) -> str:
+    """Vaylix's figure, with that of the other system in parentheses."""
+    if row is None or row.ours.get(name) is None:
+        return ""
+    return f"{cell(row.ours, name)} ({cell(row.theirs, name)})"
+
+
+def speed(row: Row | None) -> str:
+    return f"{row.speed_ratio:.2f}" if row else ""
+
+
+def compared(known: Rows, titles: Mapping[str, str], columns: Mapping[str, str], first: str) -> Iterator[str]:
+    yield from head(first, "Speed", *columns.values())
+    for name, title in titles.items():
+        row = known.get(name)
+        yield line(title, speed(row), *(both(row, figure) for figure in columns))
+
+
+def requests(known: Rows, titles: Mapping[str, str], *, has_cpu: bool = True) -> Iterator[str]:
+    columns = {"requests_per_second": "Requests/s", "p99_ms": "p99, ms"}
+    if has_cpu:
+        columns["server_us"] = "CPU, µs"
+    return compared(known, titles, columns, "Load")
+
+
+def shared_client(known: Rows) -> Iterator[str]:
+    yield from head("Load", "Tasks", *(f"{round_trip} ms" for round_trip in rows.ROUND_TRIPS_MS))
+    for workload, title in rows.SHARED_WORKLOADS.items():
+        for tasks in rows.TASKS:
+            names = (f"{workload}-{tasks}-{round_trip}ms" for round_trip in rows.ROUND_TRIPS_MS)
+            yield line(title, tasks, *(both(known.get(name), "requests_per_second") for name in names))
+
+
+def access_changes(known: Rows) -> Iterator[str]:
+    yield from head("Round trip", "Share of the write rate that remains")
+    for name, title in rows.ACCESS_CHANGES.items():
+        yield line(title, both(known.get(name), "share_kept"))
+
+
+def fleet(known: Rows) -> Iterator[str]:
+    def times(figures: Mapping[str, float]) -> str:
+        processor = f"{cell(figures, 'server_cpu_seconds')}, {cell(figures, 'client_cpu_seconds')}"
+        return f"{cell(figures, 'seconds')} ({processor})" if figures else ""
+
+    yield from head("Phase", "etcd, Go client", "Vaylix, Go client", "Vaylix, Rust client")
+    for phase, title in rows.FLEET_PHASES.items():
+        go, rust = (known.get(f"fleet-{phase}-{client}", Row("", {}, {})) for client in rows.FLEET_CLIENTS)
+        yield line(title, times(go.theirs), times(go.ours), times(rust.ours))
+
+
+def failovers(known: Rows) -> Iterator[str]:
+    yield from head("The leader", "Pause of writes, seconds")
+    for name, title in rows.FAILOVERS.items():
+        yield line(title, both(known.get(name), "seconds"))
+
+
+def gray_failures(known: Rows) -> Iterator[str]:
+    def pauses(row: Row | None) -> list[str]:
+        return [f"{row.ours['etcd']} ({row.theirs['etcd']})", row.ours["VTP2"]] if row else ["", ""]
+
+    yield from head("Fault", "Leader, Go client", "Leader, VTP2", "Follower, Go client", "Follower, VTP2")
+    for fault in rows.GRAY_FAULTS:
+        cells = (text for role in rows.GRAY_ROLES for text in pauses(known.get(f"gray-{fault}-{role}")))
+        yield line(f"`{fault}`", *cells)
+
+
+def operations(known: Rows, megabytes: int) -> Iterator[str]:
+    columns = {"seconds": "Seconds", "peak_mib": "Peak MiB"}
+    columns |= {"p99_ms": "Write p99, ms", "longest_ms": "Longest, ms"}
+    return compared(known, rows.OPERATIONS, columns, f"{megabytes:,} MB")
+
+
+def recoveries(known: Rows, megabytes: int) -> Iterator[str]:
+    yield from head("Operation", "Data, MB", "Seconds", "Peak MiB of a node")
+    for step, title in rows.RECOVERY_STEPS.items():
+        for size, factor in rows.RECOVERY_SIZES.items():
+            row = known.get(f"{step}-{size}")
+            yield line(title, f"{factor * megabytes:,}", ours(row, "seconds"), ours(row, "peak_mib"))
+
+
+def access_files(known: Rows) -> Iterator[str]:
+    yield from head("Teams", "Changes", "Plan, seconds", "Apply, seconds")
+    for name, teams in rows.ACCESS_FILES.items():
+        figures = ("changes", "plan_seconds", "apply_seconds")
+        yield line(teams, *(ours(known.get(name), figure) for figure in figures))
+
+
+def others(known: Rows) -> Iterator[str]:
+    footprint = known.get(rows.FOOTPRINT)
+    yield from head("Measurement", "Result")
+    yield line("Resident bytes of a 16-byte key with a 64-byte value", ours(footprint, "key_bytes"))
+    yield line("Size of the server's binary, MB", ours(footprint, "binary_mb"))
+    share = ours(known.get(rows.FLAGS_JWT), "share")
+    yield line("Rate of OFREP evaluations with a 1 kB JWT, relative to an API token", share)
+
+
+def tables(known: Rows, megabytes: int) -> dict[str, str]:
+    """By the name that marks the table's place in the manual."""
+    lines = {
+        "go-client": requests(known, rows.GO_CLIENT),
+        "secure-etcd-api": requests(known, rows.SECURE_ETCD_API),
+        "vtp2-cluster": requests(known, rows.VTP2_CLUSTER, has_cpu=False),
+        "single-node": requests(known, rows.REDIS),
+        "shared-client": shared_client(known),
+        "access-changes": access_changes(known),
+        "fleet": fleet(known),
+        "failovers": failovers(known),
+        "gray-failures": gray_failures(known),
+        "operations": operations(known, megabytes),
+        "recoveries": recoveries(known, megabytes),
+        "access-files": access_files(known),
+        "others": others(known),
+    }
+    return {name: "\n".join(table) for name, table in lines.items()}
+
+
+def with_blocks(page: str, blocks: Mapping[str, str]) -> str:
+    """Replaces the paragraph or table that follows the comment `<!-- bench/table: NAME -->` for each name."""
+    for name, block in blocks.items():
+        found = re.search(rf"^<!-- bench/table: {name} -->\n\n((?:.+\n)+)", page, re.MULTILINE)
+        if not found:
+            raise HarnessError(f"the manual has no place for the table {name}")
+        page = f"{page[: found.start(1)]}{block}\n{page[found.end(1) :]}"
+    return page
+
+
+def losses(known: Rows) -> list[str]:
+    """The rows in which the other system is faster. The rows of gray failures have no single speed."""
+    timed = (
+        row for row in known.values() if row.theirs.get("seconds") or row.theirs.get("requests_per_second")
+    )
+    return [row.name for row in timed if row.speed_ratio < 1]
