@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use super::file::{Files, Place};
-use super::model::{ADMIN_ROLE, Access, Link, Object, State};
+use super::model::{ADMIN_ROLE, Access, Grant, Link, Object, State};
 use super::pattern;
 use super::plan::Pruning;
 
@@ -61,7 +61,7 @@ pub(super) fn ownership_warnings(files: &Files, before: &Access) -> Vec<String> 
         }
         if let Some(object) = listed.find(|object| files.object_places[*object].file != place.file) {
             warnings.push(format!(
-                "{place}: {owned} also matches {object}, which --prune removes if you omit {}",
+                "{place}: {owned} also matches {object}, which --prune may remove if you omit {}",
                 files.object_places[object].file
             ));
         }
@@ -95,6 +95,7 @@ impl<'a> Comparer<'a> {
         let files = self.files;
         let before = &self.state.access;
         let mut ownership = Ownership::new(&files.owned_names, files.access.objects.iter().map(Object::name));
+        let grants_by_role = before.grants_by_role();
         let mut unlisted = BTreeSet::new();
 
         for object in before.objects.difference(&files.access.objects) {
@@ -112,6 +113,11 @@ impl<'a> Comparer<'a> {
             }
             if self.prune(object) {
                 self.check_not_empty(&mut ownership, object.name());
+                if let Object::Role(role) = object
+                    && let Some(grants) = grants_by_role.get(role.as_str())
+                {
+                    self.check_not_of_another_team(role, grants);
+                }
                 self.result.after.objects.remove(object);
             }
         }
@@ -216,6 +222,39 @@ impl<'a> Comparer<'a> {
         }
         self.result.drift.push(format!("{what} ({NEEDS_PRUNE} once the prefix has no keys)"));
         false
+    }
+
+    /// `shop-*` also matches the roles of a team `shop-eu`, whose file may be missing. Their keys tell them apart.
+    fn check_not_of_another_team(&mut self, role: &str, grants: &[&Grant]) {
+        let files = self.files;
+        let is_on_owned_keys = |grant: &Grant| {
+            files.owned_prefixes.keys().any(|owned| {
+                pattern::includes(owned, &grant.pattern) || pattern::includes(&grant.pattern, owned)
+            })
+        };
+        // A grant on all keys, such as `inspect`, points to no team.
+        let limited: Vec<&Grant> =
+            grants.iter().copied().filter(|grant| grant.pattern != pattern::ALL).collect();
+        if limited.is_empty() || limited.into_iter().any(is_on_owned_keys) {
+            return;
+        }
+
+        let mut doubtful = None;
+        for (owned, place) in files.owned_names.iter().filter(|(owned, _)| pattern::matches(owned, role)) {
+            let is_explicit = [role, pattern::ALL].contains(&owned.as_str());
+            let owns_prefixes = files.owned_prefixes.values().any(|other| other.file == place.file);
+            if is_explicit || !owns_prefixes {
+                return;
+            }
+            doubtful = Some((owned, place));
+        }
+
+        if let Some((owned, place)) = doubtful {
+            self.result.obstacles.push(format!(
+                "{place}: {owned} matches role {role}, which has no grant under `owns.prefixes` and may belong to \
+                 another team; pass that team's file too, or add {role} to `owns.names` to remove it"
+            ));
+        }
     }
 
     /// A file that lists nothing of what it owns may be cut off, or may be a copy with another team's `owns`.

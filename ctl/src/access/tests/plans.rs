@@ -55,7 +55,7 @@ fn a_plan_without_a_safe_order_asks_for_two_applies() {
 #[test]
 fn only_pruning_removes_what_is_not_listed() {
     let mut state = cluster(
-        "roles: {a-old: {read: [a]}, a-new: {}, other: {}}
+        "roles: {a-old: {read: [a/x]}, a-new: {}, other: {}}
 users: {guest: {roles: [a-new, other]}, a-boss: {roles: [admin]}}
 prefixes: {a/: {history: 1d}, a/empty/: {history: 1d}, a/used/: {quota: 1MiB}, b/: {quota: 1MiB}}",
     );
@@ -72,7 +72,7 @@ prefixes: {a/: {history: 1d}, a/empty/: {history: 1d}, a/used/: {quota: 1MiB}, b
     let plan = Plan::new(&files, &state, PRUNE);
     assert_eq!(
         lines(&plan),
-        ["- user guest: role a-new", "- role a-old: read on a", "- role a-old", "- prefix a/empty/"]
+        ["- user guest: role a-new", "- role a-old: read on a/x", "- role a-old", "- prefix a/empty/"]
     );
     assert_eq!(subjects(plan), ["user a-boss: role admin", "the settings of prefix a/", "prefix a/used/"]);
 }
@@ -86,6 +86,29 @@ fn a_copy_with_the_ownership_of_another_team_does_not_prune() {
             .starts_with("team.yaml: line 2: the files own shop-* but list nothing")
     );
     assert_eq!(obstacles(copy, &state, Pruning { allow_empty: true, ..PRUNE }), "");
+}
+
+#[test]
+fn a_file_does_not_prune_a_team_whose_name_begins_like_its_own() {
+    let state = cluster(
+        "roles: {shop-a: {read: [shop/a/*, shared/*]}, shop-b: {read: ['s*']}, shop-c: {inspect: ['*']}}
+apps: {shop-eu-web: {read: [shop-eu/*, shared/*], inspect: ['*']}}",
+    );
+    let shop = |names: &str| {
+        format!("apps: {{shop-web: {{read: [shared/*]}}}}\nowns: {{names: [{names}], prefixes: [shop/]}}")
+    };
+
+    for pruning in [PRUNE, Pruning { allow_empty: true, ..PRUNE }] {
+        let found = Plan::new(&read(&shop("shop-*")), &state, pruning).obstacles;
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].starts_with("team.yaml: line 2: shop-* matches role shop-eu-web,"), "{found:?}");
+    }
+    assert_eq!(obstacles(&shop("shop-*"), &state, KEEP), "");
+
+    for names in ["shop-*, shop-eu-web", "'*'"] {
+        let plan = Plan::new(&read(&shop(names)), &state, PRUNE);
+        assert!(lines(&plan).contains(&"- role shop-eu-web".to_owned()), "{names}");
+    }
 }
 
 #[test]
@@ -117,7 +140,7 @@ fn a_plan_warns_of_misspelt_and_overlapping_ownership_and_of_a_renamed_user() {
     files.add("eu.yaml", &other).unwrap();
 
     let expected = [
-        "team.yaml: line 2: shop-* also matches user shop-eu-web, which --prune removes if you omit eu.yaml",
+        "team.yaml: line 2: shop-* also matches user shop-eu-web, which --prune may remove if you omit eu.yaml",
         "team.yaml: line 2: shpo-* matches no role or user, in the files or in the cluster",
         "removing a user deletes its password and API tokens, also if you list it under a new name",
     ];

@@ -187,7 +187,8 @@ fn every_step_is_safe_and_an_interrupted_plan_continues() {
         let Some(text) = export(&wanted, &[names], &["a/".to_owned()]) else { return Ok(()) };
         let pruning = Pruning { prune, allow_empty: true };
         let plan = Plan::new(&read(&text), &state, pruning);
-        if plan.obstacles.is_empty() {
+        // Doubt about the owner of a role does not affect the steps.
+        if plan.obstacles.iter().all(|obstacle| obstacle.contains("may belong to another team")) {
             executed_count.set(executed_count.get() + 1);
             check_each_step(&text, state, pruning, &plan);
         }
