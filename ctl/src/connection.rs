@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -52,6 +52,9 @@ const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
 /// A JWT with a new key is refused until the leader has fetched that key, which it does at most every 10 seconds.
 const NEW_KEY_RETRIES_MAX: u32 = 15;
 const NEW_KEY_PAUSE: Duration = Duration::from_secs(1);
+/// Longer than a transfer of leadership, which gives up after three seconds.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
+const LEADER_PAUSE: Duration = Duration::from_millis(200);
 /// The maximum size of a page.
 pub(crate) const PAGE_SIZE: u32 = 1000;
 /// A server checks a password only after it has read the request, so it takes larger ones only with a token.
@@ -153,6 +156,8 @@ pub(crate) struct Client {
     /// Shared by clones, so that a command warns once.
     has_warned_of_stale_data: Arc<AtomicBool>,
     refuses_stale_data: bool,
+    /// How long a request is repeated while it finds no leader.
+    leader_wait: Duration,
 }
 
 impl Client {
@@ -168,6 +173,7 @@ impl Client {
             node: None,
             has_warned_of_stale_data: Arc::default(),
             refuses_stale_data: false,
+            leader_wait: Duration::ZERO,
         })
     }
 
@@ -272,11 +278,19 @@ impl Client {
 
     /// It is not generic, so that it is compiled once and not for each message.
     async fn call_encoded(&mut self, kind: Kind, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
-        let response = self.send(kind, message, async |mut grpc, request| {
-            grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
-        });
-        // Otherwise its large state would be part of the future of every command.
-        Box::pin(response).await
+        let deadline = Instant::now() + self.leader_wait;
+        loop {
+            let response = self.send(kind, message.clone(), async |mut grpc, request| {
+                grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
+            });
+            // Otherwise its large state would be part of the future of every command.
+            let response = Box::pin(response).await;
+
+            if !response.as_ref().is_err_and(Error::lacks_leader) || Instant::now() >= deadline {
+                return response;
+            }
+            tokio::time::sleep(LEADER_PAUSE).await;
+        }
     }
 
     /// The same for a request that may be large. It then has a token of its own.
@@ -443,11 +457,7 @@ impl Client {
         }
         if let Some((node, answer)) = stale {
             if self.refuses_stale_data {
-                return Err(Error::Local(format!(
-                    "the node at {} could not confirm this read with a leader, so its data may be out of \
-                     date; try again, or use another endpoint",
-                    node.address
-                )));
+                return Err(Error::Stale(node.address));
             }
             self.node = Some(node);
             self.warn_of_stale_data("could not confirm this read with a leader")?;
@@ -460,6 +470,11 @@ impl Client {
     /// Makes a read fail if no leader confirms it.
     pub(crate) fn refuse_stale_data(&mut self) {
         self.refuses_stale_data = true;
+    }
+
+    /// Makes further requests wait for a change of leader. For a command that would otherwise stop halfway.
+    pub(crate) fn wait_for_leader(&mut self) {
+        self.leader_wait = LEADER_WAIT_MAX;
     }
 
     /// Warns once that the node's data may be stale. `reason` continues "the node at ADDRESS".

@@ -29,6 +29,12 @@ pub(crate) enum Error {
     /// The answer has been printed, but lacks the part of some nodes.
     #[error("the response is incomplete: {0}")]
     Incomplete(String),
+    /// No leader has confirmed a read of the node at this address, and the command accepts no stale data.
+    #[error(
+        "the node at {0} could not confirm this read with a leader, so its data may be out of date; try again, \
+         or use another endpoint"
+    )]
+    Stale(String),
     /// A change was requested, and its outcome is unknown.
     #[error("outcome unknown: {0}; check before retrying")]
     OutcomeUnknown(FailedEndpoint),
@@ -60,7 +66,7 @@ impl Error {
     /// The exit status of the process.
     pub(crate) fn exit_status(&self) -> u8 {
         match self {
-            Self::Refused(_) | Self::Local(_) | Self::Negative | Self::Io(_) => 1,
+            Self::Refused(_) | Self::Stale(_) | Self::Local(_) | Self::Negative | Self::Io(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) | Self::Incomplete(_) => 3,
             Self::OutcomeUnknown(_) => 4,
@@ -88,6 +94,11 @@ impl Error {
         matches!(self, Self::Unreachable(_))
             || self.is(Stable::EngineWorkerClosed)
             || self.is(Stable::ReplicationAcknowledgementUnavailable)
+    }
+
+    /// Whether the request has found no leader. It has then changed nothing.
+    pub(crate) fn lacks_leader(&self) -> bool {
+        matches!(self, Self::Stale(_)) || self.is(Stable::FollowerWriteRejected)
     }
 
     /// Whether the reader of the output has gone, which is not reported as an error.

@@ -38,7 +38,7 @@ async fn current_list<M: Unary>(
     client.refuse_stale_data();
 
     match client.list(request, next_token).await {
-        Err(Error::Local(_)) => Ok(M::Response::default()),
+        Err(Error::Stale(_)) => Ok(M::Response::default()),
         answer => Ok(unless_denied(answer)?.unwrap_or_default()),
     }
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command as Request, Reply};
+use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::ctl::{admin_address, program, run};
 use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::{Process, TIMEOUT};
@@ -249,8 +250,22 @@ fn endpoints(cluster: &Cluster, nodes: &[usize]) -> String {
     addresses.join(",")
 }
 
+/// The apply is large enough to use a login token. It gets that from a follower, so the leader does not know it.
+fn check_apply_across_transfer(cluster: &Cluster) {
+    caught_up_leader(cluster);
+    let followers = cluster.followers();
+    let roles: Vec<_> = (0..200).map(|number| format!("bulk-{number}: {{}}")).collect();
+    let files = Repository::with("bulk.yaml", &format!("roles: {{{}}}\nowns: {{}}", roles.join(", ")));
+    let follower = cluster.server(followers[0]).unwrap();
+    let mut apply = start_apply(&files, follower);
+
+    let transfer = format!("leader transfer {} --yes", node_name(followers[1]));
+    wait::until("a new leader", || (run(follower, &transfer).status == 0).then_some(()));
+    assert!(apply.wait().unwrap().success(), "{:?}", apply.take_lines());
+}
+
 #[test]
-fn an_apply_continues_after_a_kill_and_a_failover_and_trusts_no_stale_node() {
+fn an_apply_continues_after_a_kill_a_failover_and_a_transfer_and_trusts_no_stale_node() {
     let mut cluster = cluster_with_failover();
     let leader = caught_up_leader(&cluster);
     let followers = cluster.followers();
@@ -279,6 +294,8 @@ fn an_apply_continues_after_a_kill_and_a_failover_and_trusts_no_stale_node() {
 
     cluster.await_other_leader(leader, TIMEOUT).unwrap();
     cluster.start_node(leader).unwrap();
+    check_apply_across_transfer(&cluster);
+
     let successor = caught_up_leader(&cluster);
     let stale = cluster.followers()[0];
     assert_eq!(cluster.nodes[stale].call(&Request::PauseReplication), Ok(Reply::Ok));
