@@ -182,7 +182,7 @@ impl ServerError {
         self.code == code.code()
     }
 
-    /// Advice for the user, if there is an obvious one. It never depends on the message.
+    /// Advice for the user, if there is an obvious one.
     fn advice(&self) -> Option<&'static str> {
         if self.status == Code::Aborted && !self.code.is_empty() && !self.is(Stable::PlanConflict) {
             return Some(match self.field.as_deref() {
@@ -216,7 +216,8 @@ impl ServerError {
                 "check --user and the password (any quotes in VAYLIX_PASSWORD are part of the password), \
                  or enter it interactively with --ask-password"
             }
-            Stable::UnsupportedRemoteCommand => {
+            // A server that lacks a feature because of its options names them, and uses the same code.
+            Stable::UnsupportedRemoteCommand if !self.message.contains("--") => {
                 "the server or the leader runs an earlier release than vaylixctl"
             }
             Stable::UserAlreadyExists => {
@@ -392,6 +393,14 @@ mod tests {
         let status = refused(Code::Unimplemented, "SRV-016", "there is no such service or method", &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
         assert!(refusal.to_string().ends_with("an earlier release than vaylixctl)"), "{refusal}");
+    }
+
+    #[test]
+    fn a_disabled_feature_is_not_blamed_on_the_release() {
+        let message = "unsupported remote command: authentication is disabled (--disable-auth)";
+        let status = refused(Code::Unimplemented, "SRV-016", message, &[]);
+        let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
+        assert_eq!(refusal.to_string(), format!("SRV-016 {message}"));
     }
 
     #[test]
