@@ -49,21 +49,22 @@ pub(super) fn show(session: &Session, kind: &str, name: &str) -> Result<(), Erro
     session.ui.show(&json!({ "existed": true }), &text)
 }
 
-/// Succeeds if the user is an application with these permissions. `without_quota` lists the prefixes that lack a
-/// requested quota.
+/// Succeeds if an existing user has these permissions. `user` is its entry, if it could be listed. `without_quota`
+/// lists the prefixes that lack a requested quota.
 pub(super) async fn check_application(
     session: &mut Session,
-    user: &User,
+    name: &str,
+    user: Option<&User>,
     grants: &[Grant],
     without_quota: &[&str],
 ) -> Result<(), Error> {
-    let name = &user.name;
-    let request = GetRightsRequest { name: name.clone(), ..Default::default() };
+    let request = GetRightsRequest { name: name.to_owned(), ..Default::default() };
     let rights = session.client.call(Kind::READ, request).await?.rights;
     if let Some(kind) = other_kind(user, &rights) {
-        return Err(Error::Local(escaped(&format!(
-            "user {name} already exists and is {kind}, not an application; choose another name"
-        ))));
+        print_status(&escaped(&format!(
+            "warning: user {name} is {kind}, not an application; a token or trust rule for this name gives a \
+             program all of that user's permissions"
+        )))?;
     }
 
     let lacks = |what: &str, command: &str| {
@@ -93,10 +94,11 @@ pub(super) async fn check_application(
 }
 
 /// What the user is, unless an application. A script's next `trust add` would give that user's rights to a program.
-fn other_kind(user: &User, rights: &[Right]) -> Option<&'static str> {
+fn other_kind(user: Option<&User>, rights: &[Right]) -> Option<&'static str> {
     let is_administrator = rights.iter().any(|right| right.permission == "admin" && right.pattern == "*");
     // An application may have been given a password, but it keeps the role of its own name.
-    let is_person = user.single_sign_on || !user.no_password && !user.roles.contains(&user.name);
+    let is_person =
+        user.is_some_and(|user| user.single_sign_on || !user.no_password && !user.roles.contains(&user.name));
 
     if is_administrator {
         Some("an administrator")
@@ -110,6 +112,7 @@ fn other_kind(user: &User, rights: &[Right]) -> Option<&'static str> {
 /// Whether a right includes a grant whose pattern is a literal prefix followed by `*`.
 fn includes(right: &Right, grant: &Grant) -> bool {
     let has_permission = match &*right.permission {
+        "admin" => right.pattern == "*",
         "read" => matches!(&*grant.permission, "read" | "evaluate"),
         held => held == grant.permission,
     };

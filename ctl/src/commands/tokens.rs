@@ -108,16 +108,13 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
         no_token: *no_token,
     };
     if *if_not_exists && let Some(user) = existing::find_user(&session, name).await? {
-        return existing::check_application(&mut session, &user, &grants, &without_quota).await;
+        return existing::check_application(&mut session, name, Some(&user), &grants, &without_quota).await;
     }
 
     let mut answer = session.client.call(Kind::CHANGE, message).await;
-    // Another run of the script may have created the application meanwhile.
-    if *if_not_exists
-        && answer.as_ref().is_err_and(|error| error.is(Code::UserAlreadyExists))
-        && let Some(user) = existing::find_user(&session, name).await?
-    {
-        return existing::check_application(&mut session, &user, &grants, &without_quota).await;
+    // The list of users may have been stale, or another run of the script may have created the application meanwhile.
+    if *if_not_exists && answer.as_ref().is_err_and(|error| error.is(Code::UserAlreadyExists)) {
+        return existing::check_application(&mut session, name, None, &grants, &without_quota).await;
     }
     if !*no_token {
         answer = token_limit::advise(&mut session, *expires, answer).await;
