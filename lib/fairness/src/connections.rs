@@ -82,7 +82,7 @@ impl<T> Connections<T> {
         if self.guests.contains_key(&id) && self.is_full() {
             let victim = find_idle(self).or_else(|| self.holders.to_close_for(claim));
             let victim = victim.ok_or(NoPlace(self.places_max))?;
-            let had_login = self.holders.user_of(victim).is_some();
+            let had_login = self.has_login(victim);
             evicted = self.remove(victim).map(|connection| Evicted { id: victim, had_login, connection });
         }
         if let Some((_, connection)) = self.guests.remove(&id) {
@@ -109,6 +109,12 @@ impl<T> Connections<T> {
     /// Notes that a connection renews a lease, so that its user loses others first.
     pub fn note_lease(&mut self, id: u64) {
         self.holders.note_lease(id);
+    }
+
+    /// Whether a connection counts for a user.
+    #[must_use]
+    pub fn has_login(&self, id: u64) -> bool {
+        self.holders.user_of(id).is_some()
     }
 
     /// Whether a connection counts for a user who has fewer places than `other`.

@@ -24,6 +24,8 @@ struct State {
     in_progress: usize,
     /// Of these, responses that wait until the client reads more of them.
     unread: usize,
+    /// Whether a write waits for the client. With HTTP/1.1, its request may have ended already.
+    is_write_blocked: bool,
     /// Whether it has ever had a request.
     has_begun: bool,
     /// Whether the client has sent the preface of HTTP/2.
@@ -50,6 +52,7 @@ impl Default for Activity {
         let state = State {
             in_progress: 0,
             unread: 0,
+            is_write_blocked: false,
             has_begun: false,
             is_http2: false,
             is_evicted: false,
@@ -67,6 +70,12 @@ impl Activity {
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         state.is_idle().then_some(state.since)
+    }
+
+    /// Whether a response waits for the client to read it.
+    pub(crate) fn is_sending(&self) -> bool {
+        let state = self.state.lock();
+        state.unread > 0 || state.is_write_blocked
     }
 
     /// Closes the connection as soon as no request is in progress.
@@ -143,10 +152,16 @@ impl Activity {
         InProgress { activity: Arc::clone(self), is_unread: false }
     }
 
+    /// Notes that a write waits for the client.
+    pub(crate) fn note_blocked_write(&self) {
+        self.state.lock().is_write_blocked = true;
+    }
+
     /// Notes that a blocked write has continued. HTTP/1.1 takes a body of any size at once, so its request has ended
     /// long before a slow client has read the response.
     pub(crate) fn note_progress(&self) {
         let mut state = self.state.lock();
+        state.is_write_blocked = false;
         if state.has_begun {
             state.since = Instant::now();
             state.last_progress = Some(state.since);

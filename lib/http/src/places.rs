@@ -46,8 +46,11 @@ impl Places {
 
 /// The connection that has been idle for longest. That of a user with fewer connections is protected for
 /// a while: it may only be between two requests.
+///
+/// A download is not idle, however slow it is. One without a login is: no user's share limits such connections.
 fn longest_idle(table: &Table, claimant: User) -> Option<u64> {
-    let idle = table.places().filter_map(|(id, activity)| Some((activity.idle_since()?, id)));
+    let candidates = table.places().filter(|(id, activity)| !activity.is_sending() || !table.has_login(*id));
+    let idle = candidates.filter_map(|(id, activity)| Some((activity.idle_since()?, id)));
     let unprotected =
         idle.filter(|(since, id)| since.elapsed() > IDLE_PROTECTION || !table.user_has_fewer(*id, claimant));
     unprotected.min().map(|(_, id)| id)
@@ -130,7 +133,15 @@ impl std::fmt::Debug for Place {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
+
     use super::*;
+    use crate::write_timeout::WriteTimeout;
 
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
@@ -158,6 +169,36 @@ mod tests {
         assert_eq!(closed(&all), [1]);
         drop((all, newest));
         assert_eq!(places.0.lock().iter().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_download_is_idle_only_without_a_login() {
+        let places = Places::new(3);
+        let all = [
+            connect(&places, 0, "shop").unwrap(),
+            connect(&places, 1, "shop").unwrap(),
+            places.enter(2, HERE),
+        ];
+        let mut unread = [&all[0], &all[2]].map(|place| place.activity().begin());
+        for response in &mut unread {
+            response.wait_for_client(Instant::now());
+        }
+
+        // With HTTP/1.1, only the blocked write shows the download.
+        let (socket, mut client) = tokio::io::duplex(1);
+        let mut socket = WriteTimeout::new(socket, Duration::from_secs(3600), Arc::clone(all[1].activity()));
+        let mut write = pin!(socket.write_all(b"ab"));
+        assert!(write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+
+        let newest = connect(&places, 3, "shop").unwrap();
+        let _busy = newest.activity().begin();
+        assert_eq!(connect(&places, 4, "shop").err(), Some(NoPlace(3)));
+        assert_eq!(closed(&all), [2]);
+
+        client.read_u8().await.unwrap();
+        write.await.unwrap();
+        connect(&places, 5, "shop").unwrap();
+        assert_eq!(closed(&all), [1, 2]);
     }
 
     #[test]

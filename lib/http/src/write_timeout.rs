@@ -35,9 +35,11 @@ impl<S> WriteTimeout<S> {
             }
             return result;
         }
-        let stall_max = self.stall_max;
-        let timer =
-            self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(Instant::now() + stall_max)));
+
+        let timer = self.timer.get_or_insert_with(|| {
+            self.activity.note_blocked_write();
+            Box::pin(tokio::time::sleep_until(Instant::now() + self.stall_max))
+        });
         ready!(timer.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
     }
