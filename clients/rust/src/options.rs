@@ -135,7 +135,21 @@ impl Options {
     ///
     /// # Panics
     /// Outside of a runtime of tokio.
-    pub async fn connect(mut self) -> Result<Client, Error> {
+    pub async fn connect(self) -> Result<Client, Error> {
+        let client = self.connect_lazily().await?;
+        client.call(Command::Ping { message: None }).await?;
+        Ok(client)
+    }
+
+    /// Returns a client that connects at its first call. Unlike a repeated [`connect`](Self::connect), it remembers
+    /// refused logins, so [`Client::await_login`] can time the retries of the first login too.
+    ///
+    /// # Errors
+    /// The password file is unreadable.
+    ///
+    /// # Panics
+    /// Outside of a runtime of tokio.
+    pub async fn connect_lazily(mut self) -> Result<Client, Error> {
         let has_stale_reads = !self.config.linearizable_reads;
         let password_file = match self.password_file {
             Some(path) => Some(PasswordFile::open(path, self.config.credentials.as_mut()).await?),
@@ -143,9 +157,7 @@ impl Options {
         };
         let mut servers = Servers::new(&self.seeds, self.config, self.timeout);
         servers.password_file = password_file;
-        let client = Client::start(servers, has_stale_reads, self.timeout);
-        client.call(Command::Ping { message: None }).await?;
-        Ok(client)
+        Ok(Client::start(servers, has_stale_reads, self.timeout))
     }
 }
 

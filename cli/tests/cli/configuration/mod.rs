@@ -1,6 +1,7 @@
 //! `run` and `render` against real servers.
 
 mod haproxy;
+mod logins;
 mod nginx;
 mod production;
 mod render;

@@ -16,8 +16,8 @@ use clap::Args;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use vaylix_client::{ErrorKind, Options, Value};
-use vaylix_proto::Code;
+use vaylix_client::{Client, ErrorKind, Options, Value};
+use vaylix_proto::Command;
 
 pub(super) use self::cache::Cache;
 use self::outage::Outage;
@@ -31,10 +31,6 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// The same, if the client has a local copy to start from.
 const START_WITH_COPY_MAX: Duration = Duration::from_secs(10);
-
-/// The pause after a refused first login, when there is no client yet that could time the retries. By default, five
-/// failed logins within five minutes cause a lockout.
-const REFUSED_PAUSE: Duration = Duration::from_secs(80);
 
 /// Values by the names of their keys, which are without the prefix.
 pub(super) type Values = BTreeMap<String, Value>;
@@ -131,6 +127,8 @@ pub(super) struct Voice {
 
 /// The keys of a [`Selection`], which a task keeps current.
 pub(super) struct Keys {
+    /// The only client of the process. Two would each retry a refused login, and together cause a lockout.
+    pub(super) client: Client,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     /// The revision that [`Keys::reach`] waits for; otherwise 0.
     wanted: watch::Sender<u64>,
@@ -153,8 +151,12 @@ impl Keys {
             None => None,
         };
         let has_copy = copy.is_some();
-        let mut source =
-            Source { options, prefixes: selection.prefixes.clone(), outage: Outage::new(&voice) };
+        let client = options.connect_lazily().await?;
+        let mut source = Source {
+            client: client.clone(),
+            prefixes: selection.prefixes.clone(),
+            outage: Outage::new(&voice),
+        };
         let (watches, first) = source.start(selection.wait, &mut copy, voice.log).await?;
         if let Some(cache) = cache
             && !has_copy
@@ -166,7 +168,7 @@ impl Keys {
         let (wanted, requests) = watch::channel(0);
         let mut task = JoinSet::new();
         task.spawn(source.follow(watches, sender, requests, voice));
-        Ok(Self { snapshots, wanted, copy, _task: task })
+        Ok(Self { client, snapshots, wanted, copy, _task: task })
     }
 
     /// The last good keys of an earlier run, for the case that those of the server are refused.
@@ -210,7 +212,7 @@ impl Drop for Request<'_> {
 
 /// Where the keys come from.
 struct Source {
-    options: Options,
+    client: Client,
     prefixes: Vec<String>,
     outage: Outage,
 }
@@ -247,8 +249,9 @@ impl Source {
     }
 
     async fn read(&mut self) -> Result<(Watches, Snapshot), vaylix_client::Error> {
-        let client = self.options.clone().connect().await?;
-        let mut watches = Watches::new(&client, &self.prefixes);
+        // A call fails if no server is reachable, whereas a watch waits.
+        self.client.call(Command::Ping { message: None }).await?;
+        let mut watches = Watches::new(&self.client, &self.prefixes);
         let snapshot = watches.first(&mut self.outage).await?;
         Ok((watches, snapshot))
     }
@@ -290,12 +293,9 @@ impl Source {
                 Err(error) => {
                     tell_problem(voice.log, &format!("{}: {error}", voice.consequence));
                     sleep(pause).await;
-                    match &watches {
-                        Some(watches) => watches.client.await_login().await,
-                        None if error.code() == Code::AuthenticationFailed.code() => {
-                            sleep(REFUSED_PAUSE).await
-                        }
-                        None => {}
+                    self.client.await_login().await;
+                    if let Some(watches) = &mut watches {
+                        watches.resubscribe();
                     }
                     pause = PAUSE_MAX.min(2 * pause);
                 }

@@ -26,7 +26,6 @@ const DELAY_MAX: Duration = Duration::from_secs(2);
 const LAG_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Watches {
-    pub(super) client: Client,
     members: Vec<Member>,
     /// Whether events have arrived that no snapshot has.
     has_news: bool,
@@ -48,12 +47,7 @@ impl Watches {
             layer: Layer::new(prefix),
             is_asked: false,
         };
-        Self {
-            client: client.clone(),
-            members: prefixes.iter().map(member).collect(),
-            has_news: false,
-            revision: 0,
-        }
+        Self { members: prefixes.iter().map(member).collect(), has_news: false, revision: 0 }
     }
 
     /// The first keys.
@@ -81,6 +75,12 @@ impl Watches {
             self.await_quiet(outage).await?;
         }
         self.complete(outage, wanted).await
+    }
+
+    /// Makes all watches resume from their tokens. One refusal can end all of them, and each would otherwise report it
+    /// in turn, after its cause is gone.
+    pub(super) fn resubscribe(&mut self) {
+        self.members.iter_mut().for_each(Member::ask);
     }
 
     async fn await_quiet(&mut self, outage: &mut Outage) -> Result<(), Error> {

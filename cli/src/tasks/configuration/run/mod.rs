@@ -126,7 +126,7 @@ impl Run {
         let voice = Voice { log: LOG, consequence: UNCHANGED.to_owned() };
         // A service manager may ask for a reload while the client waits, and no program is there to take it.
         let hangups = self.restart.then(|| Signals::catch_only(&[Signal::HUP])).transpose()?;
-        let mut keys = Keys::open(options.clone(), &self.selection, voice).await?;
+        let mut keys = Keys::open(options, &self.selection, voice).await?;
         let mut copy = keys.take_copy().and_then(|snapshot| self.release(snapshot).ok());
         let first = self.release(keys.latest()).or_else(|reason| {
             let copy = copy.take().ok_or_else(|| TaskError::Configuration(reason.clone()))?;
@@ -136,7 +136,7 @@ impl Run {
         self.warn_of_contested(&first.snapshot);
         if self.restart {
             hide_own_environment()?;
-            let rollout = self.lock.as_ref().map(|lock| Rollout::new(options, lock));
+            let rollout = self.lock.as_ref().map(|lock| Rollout::new(keys.client.clone(), lock));
             let previous = copy.filter(|copy| rollout.is_some() && copy.variables != first.variables);
             let releases = Releases::new(&self, keys, rollout, first.clone());
             let supervisor = Supervisor::new(&self, first, previous)?;

@@ -50,6 +50,7 @@ impl<'a> Releases<'a> {
                 Err(error) => {
                     tell_problem(LOG, &format!("{UNCHANGED}: cannot use the lock {}: {error}", rollout.lock));
                     sleep(pause).await;
+                    self.keys.client.await_login().await;
                     pause = PAUSE_MAX.min(2 * pause);
                 }
             }

@@ -5,7 +5,7 @@
 //! takes its machine down. No instance then tries variables of that revision or of an earlier one.
 
 use tokio::time::sleep;
-use vaylix_client::{Client, Error, ErrorKind, Event, Lock, Options, Value, key};
+use vaylix_client::{Client, Error, ErrorKind, Event, Lock, Value, key};
 
 use super::LOG;
 use crate::tasks::configuration::{PAUSE_MIN, tell_problem};
@@ -15,7 +15,7 @@ pub(super) fn trial_key(lock: &str) -> String {
 }
 
 pub(super) struct Rollout {
-    options: Options,
+    client: Client,
     pub(super) lock: String,
 }
 
@@ -36,21 +36,19 @@ pub(super) struct Halt {
 }
 
 impl Rollout {
-    pub(super) fn new(options: Options, lock: &str) -> Self {
-        Self { options, lock: lock.to_owned() }
+    pub(super) fn new(client: Client, lock: &str) -> Self {
+        Self { client, lock: lock.to_owned() }
     }
 
     /// Whether a trial has begun and not succeeded.
     pub(super) async fn has_open_trial(&self) -> Result<bool, Error> {
-        let client = self.options.clone().connect().await?;
-        let read = client.txn().then(key(trial_key(&self.lock)).get()).await?;
+        let read = self.client.txn().then(key(trial_key(&self.lock)).get()).await?;
         Ok(read.value(0).is_some())
     }
 
     pub(super) async fn await_turn(&self) -> Result<Turn, Error> {
-        let client = self.options.clone().connect().await?;
-        let lock = client.lock(&self.lock).await?;
-        Ok(Turn { client, lock, trial_key: trial_key(&self.lock), tried: None })
+        let lock = self.client.lock(&self.lock).await?;
+        Ok(Turn { client: self.client.clone(), lock, trial_key: trial_key(&self.lock), tried: None })
     }
 }
 
