@@ -20,6 +20,14 @@ pub(super) fn wanted(
         return Err(Refusal::CannotRebuild(local.name()));
     }
 
+    // Release 0.17 leaves a working cluster only for an earlier time.
+    if intent.at_ms.is_none()
+        && survey.leader(cluster).is_some()
+        && let Some(node) = survey.nodes_of(cluster).find(|node| node.report.held.is_none())
+    {
+        return Err(Refusal::CannotRebuild(node.name()));
+    }
+
     let has_survivor = survey.nodes_of(cluster).any(|node| node.report.has_data());
     let surveyed = if has_survivor { cluster } else { None };
     Ok(Wanted { choice: choice.clone(), at_ms: intent.at_ms, surveyed })

@@ -104,6 +104,8 @@ fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
          new leads, new, new                 | at=50           | n1 [n1 n2 n3]
          stranger, stranger leads unused     |                 | n1 [n1 n2]
          follows, leads unused               |                 | OnlyOwnArchive
+         stranger leads unused, stranger 0.17 |                | CannotRebuild
+         stranger leads unused, stranger 0.17 | at=200         | n1 [n1 n2]
          empty called-by=4, empty, empty     |                 | UnlistedSurvivor
          empty called-by=4, empty, empty     | lost=n4         | n1 [n1 n2 n3]
          empty called-by=3, empty, data      |                 | n1 [n1 n2 n3]
