@@ -139,6 +139,13 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms
         }
     }
 
+    for name in plan.needing_upgrade(survey) {
+        lines.push(format!(
+            "Warning: {name} runs an earlier release, and cannot join if the restored data is at feature level 8. \
+             Upgrade it first."
+        ));
+    }
+
     lines.extend(loss::describe(survey, intent, plan, now_ms));
     if let Some(archive) = &plan.archive {
         if !plan.replaces.contains(&archive.cluster) {

@@ -154,6 +154,20 @@ impl Plan {
         self.archive.is_none() && !is_current && !self.reaches_time(intent)
     }
 
+    /// The members whose release may not support the feature level of the restored data.
+    #[must_use]
+    pub fn needing_upgrade(&self, survey: &Survey) -> Vec<String> {
+        let of_archive = self.archive.as_ref().map(|archive| archive.cluster);
+        let restored = of_archive.or(self.extent.cluster).unwrap_or(self.old);
+        let earlier: Vec<_> = survey.nodes.iter().filter(|node| node.report.held.is_none()).collect();
+
+        // An earlier release can read this data.
+        if earlier.iter().any(|node| node.seed == self.source || node.report.cluster == Some(restored)) {
+            return Vec::new();
+        }
+        earlier.into_iter().filter(|node| self.members.contains(&node.seed)).map(Node::name).collect()
+    }
+
     /// Whether an operator who has confirmed this plan has confirmed `other` too.
     #[must_use]
     pub fn covers(&self, other: &Self, intent: &Intent) -> bool {

@@ -131,6 +131,18 @@ fn the_locks_of_a_node_are_kept_unless_they_are_older_than_the_restored_ones() {
 }
 
 #[test]
+fn a_node_of_an_earlier_release_may_not_support_the_restored_data() {
+    for (nodes, input, expected) in [
+        ("empty, empty, empty 0.17", "", "n3"),
+        ("empty, empty, empty 0.17 removed", "", ""),
+        ("empty, empty 0.17, data 0.17", "", ""),
+        ("stranger leads, stranger 0.17", "at=200", "n2"),
+    ] {
+        assert_eq!(plan_of(nodes, input).needing_upgrade(&survey(nodes)).join(" "), expected, "{nodes}");
+    }
+}
+
+#[test]
 fn a_cluster_that_may_still_run_keeps_its_archive() {
     check_decisions(
         "empty, empty, empty               | ; uploads=1              | StillArchives
