@@ -71,6 +71,28 @@ fn a_copy_of_the_own_archive_counts_as_the_own_one() {
 }
 
 #[test]
+fn a_plan_warns_of_an_idle_cluster_on_a_store_that_refuses_deletes() {
+    let site = Site::new();
+    let node = site.start("a");
+    let warnings = || describe(&site, Some(site.archive(&[1])), None).unwrap().warnings.join("\n");
+    let leave_mark = || {
+        node.let_time_pass();
+        node.flush().unwrap();
+    };
+    node.step("one");
+    leave_mark();
+    leave_mark();
+    assert_eq!(warnings(), "");
+
+    site.fail(Fault::RefusesDeletes);
+    leave_mark();
+    assert!(warnings().contains("may still be running"), "{}", warnings());
+
+    node.step("two");
+    assert_eq!(warnings(), "");
+}
+
+#[test]
 fn a_plan_refuses_a_time_before_the_archive_and_a_store_that_is_away() {
     let site = Site::new();
     let time_ms = site.start("a").step("one").time_ms();
