@@ -22,6 +22,9 @@ use crate::raft::hard_state::HardState;
 use crate::raft::{Awaited, Member};
 use crate::transport::PeerTransport;
 
+/// The name in `replaced/` for the files of a node that had no cluster.
+pub(super) const EMPTY_FOLDER: &str = "empty";
+
 /// What a start has done about a request.
 #[derive(Clone, Debug)]
 pub struct Outcome {
@@ -117,7 +120,7 @@ fn find_request(dir: &DataDir, kek: Option<Kek>) -> Result<Option<(Marker, Strin
         Some(identity) => identity.cluster.known(),
         None => Some(marker.request.old),
     };
-    Ok(Some((marker, cluster.map_or_else(|| "empty".to_owned(), ClusterId::short))))
+    Ok(Some((marker, cluster.map_or_else(|| EMPTY_FOLDER.to_owned(), ClusterId::short))))
 }
 
 async fn become_source(

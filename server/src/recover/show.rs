@@ -204,7 +204,9 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
     }
     if voters.len() * 2 <= request.members.len() {
         lines.push(
-            "Restart your applications, unless most of the nodes in their URLs have joined.".to_owned(),
+            "Restart your applications. A Rust or Python client switches to the new cluster by itself only when most \
+             of the nodes in its URL have joined."
+                .to_owned(),
         );
     }
 
@@ -220,8 +222,8 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
     }
     if stored.lost_locks.count > 0 {
         lines.push(format!(
-            "Warning: these locks were not kept, because the restored data has their keys without a lease, or has no \
-             leases yet: {}.",
+            "Warning: these locks were not kept, because at the restored time their keys existed without a lease, \
+             or the feature level had no leases: {}.",
             loss::names(&stored.lost_locks)
         ));
     }
@@ -231,6 +233,11 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
             lines
                 .push(format!("To undo this recovery, or with another --at: vaylix recover --from {folder}"));
         }
+    } else if survey.has_folder_without_data() {
+        lines.push(
+            "The files of the empty nodes are in replaced/empty. `vaylix recover --clean` deletes them."
+                .to_owned(),
+        );
     }
     lines.join("\n")
 }

@@ -1,5 +1,8 @@
 //! What all nodes have reported, and whether that describes one deployment.
 
+use vaylix_engine::layout::KeptFolder;
+
+use crate::recover::start::EMPTY_FOLDER;
 use crate::recover::{Archived, Participant, Reach, Report, Request};
 use crate::{ClusterId, Seed};
 
@@ -275,15 +278,27 @@ impl Survey {
         self.silent.iter().find(|silent| silent.seed.address == address)
     }
 
-    /// The folders of old files, as `--from` takes them.
+    /// Whether a node keeps the files that it had as an empty node.
+    #[must_use]
+    pub fn has_folder_without_data(&self) -> bool {
+        self.nodes.iter().flat_map(|node| &node.report.kept).any(is_without_data)
+    }
+
+    /// The folders of old data, as `--from` takes them.
     #[must_use]
     pub fn folders(&self) -> Vec<String> {
         let mut folders = Vec::new();
         for node in &self.nodes {
-            folders.extend(node.report.kept.iter().map(|kept| format!("{}:{}", node.seed.name, kept.path)));
+            let with_data = node.report.kept.iter().filter(|kept| !is_without_data(kept));
+            folders.extend(with_data.map(|kept| format!("{}:{}", node.seed.name, kept.path)));
         }
         folders
     }
+}
+
+fn is_without_data(kept: &KeptFolder) -> bool {
+    // All other folders in `replaced/` have hexadecimal names.
+    kept.path.contains(EMPTY_FOLDER)
 }
 
 fn rank(node: &Node) -> impl Ord + use<> {

@@ -79,7 +79,11 @@ fn empty_nodes_are_rebuilt_once_and_the_new_cluster_becomes_the_default() {
     let output = recover(&cluster.nodes[1], "--from-archive --yes").ok();
     assert_contains(&output, "That was 1 hour");
     assert_contains(&output, "Voters: 3 (1 may fail)");
+    assert_contains(&output, "are in replaced/empty");
     expect_one_cluster(cluster, b"old");
+    let too_early = recover(&cluster.nodes[1], "--at 2020-01-01T00:00:00Z --dry-run");
+    too_early.fails(REFUSED, &["that time is before the recovery"]);
+    assert!(!too_early.stderr.contains("replaced/empty"), "{too_early:?}");
     assert!(ask_for(&mut at_leader(cluster), "new-job").2 > old_token);
     let [_, location, key_option, key] = place.flags();
     assert_contains(&audit_log(&cluster.nodes[1]), location);
