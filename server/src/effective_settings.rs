@@ -10,6 +10,7 @@ use vaylix_controlplane::{Setting, SettingSource};
 use vaylix_settings::{Secret, boolean, clean, remark};
 
 use crate::settings_file::{NOT_IN_A_FILE, SettingsFile};
+use crate::value_parser::Time;
 
 /// Options whose values are secret.
 const SECRET: [&str; 2] = ["password", "replication-password"];
@@ -168,6 +169,12 @@ fn quoted(option: &Arg, value: &str) -> String {
 
 /// Whether values of this option are numbers: a string that looks like one stays a string.
 fn is_number(option: &Arg) -> bool {
-    let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>(), TypeId::of::<usize>()];
+    let numbers = [
+        TypeId::of::<u16>(),
+        TypeId::of::<u32>(),
+        TypeId::of::<u64>(),
+        TypeId::of::<usize>(),
+        TypeId::of::<Time>(),
+    ];
     numbers.into_iter().any(|number| option.get_value_parser().type_id() == number)
 }

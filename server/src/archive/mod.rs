@@ -115,6 +115,9 @@ impl Setup {
         };
         let cluster = options.restore_cluster;
         let at = restored_moment(options)?;
+        if let Some(time) = options.restore_at {
+            time.warn_without_zone("--restore-at");
+        }
         let unless_zero = |seconds| (seconds > 0).then(|| Duration::from_secs(seconds));
         Ok(Self {
             archive: open(&store.archive)?,

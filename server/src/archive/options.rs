@@ -10,7 +10,7 @@ use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
 use vaylix_settings::boolean;
 
 use crate::options::with_variable;
-use crate::value_parser::{any, between, path, text, time, word};
+use crate::value_parser::{Time, any, between, path, text, time, word};
 
 const ARCHIVE: &str = "Archive";
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -52,7 +52,7 @@ pub(crate) struct ArchiveOptions {
     /// Point in time to restore, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
     /// milliseconds [default: the latest state].
     #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = time)]
-    pub(crate) restore_at: Option<u64>,
+    pub(crate) restore_at: Option<Time>,
 
     /// Clock that --restore-at refers to. Required only if the leader's wall clock and the log timestamps
     /// disagreed at that time.
@@ -264,7 +264,7 @@ pub(crate) struct Export {
     /// Point in time to export, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
     /// milliseconds [default: the latest state].
     #[arg(long, value_name = "TIME", value_parser = time)]
-    pub(crate) at: Option<u64>,
+    pub(crate) at: Option<Time>,
 
     /// Clock that --at refers to. Required only if the leader's wall clock and the log timestamps disagreed
     /// at that time.
@@ -300,11 +300,11 @@ fn hours(text: &str) -> Result<u64, String> {
 /// damage too. Only the time of the log can be ahead.
 pub(crate) fn moment(
     name: &str,
-    ms: Option<u64>,
+    time: Option<Time>,
     clock: Option<ClockName>,
 ) -> Result<Option<Moment>, String> {
     const CLOCK_OFFSET_MAX_MS: u64 = 60_000;
-    let Some(ms) = ms else { return Ok(None) };
+    let Some(Time { ms, .. }) = time else { return Ok(None) };
     if clock != Some(ClockName::Log) && ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
         return Err(format!(
             "{name} is in the future: times without an offset are in UTC. For a time shown by `vaylix \

@@ -8,7 +8,7 @@ use vaylix_consensus::recover::ArchiveChoice;
 use vaylix_settings::{clean, timestamp};
 
 use crate::archive::options::ClockName;
-use crate::value_parser::{path, time, word};
+use crate::value_parser::{Time, path, time, word};
 use vaylix_consensus::recover::plan::Intent;
 
 #[derive(clap::Args)]
@@ -74,12 +74,6 @@ pub(crate) struct Recover {
     pub(super) data_dir: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Time {
-    ms: u64,
-    lacks_zone: bool,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Source {
     node: String,
@@ -113,10 +107,11 @@ impl Recover {
 
 /// A relative time would mean another time in each run, so a repeated command would restore again.
 fn absolute_time(text: &str) -> Result<Time, String> {
-    let ms = time(text)
+    let given = time(text)
         .map_err(|_| "expected a time such as 2026-01-31T08:00:00Z (UTC, unless it has an offset)")?;
+    let ms = given.ms;
     if text.parse() == Ok(ms) || timestamp::parse_time(text, 0) == Ok(ms) {
-        return Ok(Time { ms, lacks_zone: timestamp::lacks_zone(text) });
+        return Ok(given);
     }
     Err(format!("give an absolute time, so that the command can be repeated: --at {}", shown_time(ms)))
 }

@@ -214,6 +214,9 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     let late = place.tool(&["export", "--at", "0s", "--to", moved.to_str().unwrap()]);
     assert!(late.1.contains("the archive ends at") && !moved.exists(), "{late:?}");
 
+    let early = place.tool(&["export", "--at", "2020-01-01 08:00", "--to", moved.to_str().unwrap()]);
+    assert!(early.1.contains("has no zone") && !late.1.contains("has no zone"), "{early:?}");
+
     let (status, said) = place.tool(&["verify", "--drill-memory-bytes", "1"]);
     assert_eq!(status, Some(3), "a drill ends itself at its limit: {said}");
 

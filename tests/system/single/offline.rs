@@ -444,6 +444,14 @@ fn the_restorable_times_are_reported_and_earlier_ones_refused() {
     assert!(!target.exists());
     restore(oldest).pairs();
     assert!(target.exists());
+
+    let source = text(&data_dir);
+    let other = parent.path().join("other");
+    let time = dates[1].trim_end_matches('Z');
+    let restored =
+        vaylix(&["pitr", "restore", "--source-dir", source, "--target-dir", text(&other), "--to-time", time]);
+    assert_eq!(restored.status, Some(0), "{}", restored.stderr);
+    assert!(restored.stderr.contains("has no zone"), "{}", restored.stderr);
 }
 
 #[test]
