@@ -23,6 +23,7 @@ use self::reader::Reader;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
 use crate::options::{Options, SECONDS_PER_DAY};
+use crate::value_parser::Time;
 
 /// The time between the marks of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -93,6 +94,7 @@ pub(crate) fn open(
 pub(crate) struct Setup {
     archive: Option<Archive>,
     restore: Option<RestoreRequest>,
+    restore_at: Option<Time>,
     store: StoreOptions,
     keys: Vec<Kek>,
     schedule: Schedule,
@@ -115,13 +117,11 @@ impl Setup {
         };
         let cluster = options.restore_cluster;
         let at = restored_moment(options)?;
-        if let Some(time) = options.restore_at {
-            time.warn_without_zone("--restore-at");
-        }
         let unless_zero = |seconds| (seconds > 0).then(|| Duration::from_secs(seconds));
         Ok(Self {
             archive: open(&store.archive)?,
             restore: open(&options.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at }),
+            restore_at: options.restore_at,
             schedule: Schedule {
                 interval: Duration::from_millis(options.archive_interval_ms),
                 idle_interval: IDLE_INTERVAL,
@@ -154,6 +154,7 @@ impl Setup {
             return None;
         }
         let refusals = self.refusals.0.clone();
+        let restore_at = self.restore_at;
         let restores = new.restore.is_some();
         let is_chosen =
             new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
@@ -166,6 +167,10 @@ impl Setup {
                 if let Some(reason) = occupation.get() {
                     return Err(reason.clone());
                 }
+                if let Some(time) = restore_at {
+                    time.warn_without_zone("--restore-at");
+                }
+
                 let (done, state) = oneshot::channel();
                 // No thread of the runtime: a stop would wait for that. Then the receiver is gone.
                 let thread = std::thread::Builder::new().spawn(move || drop(done.send(new.state())));

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use vaylix_settings::timestamp::shown_time;
 use vaylix_testkit::binary::SERVER;
 use vaylix_testkit::ctl::{admin_address, program};
 use vaylix_testkit::mount::Mount;
@@ -97,11 +98,11 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     old.kill(first);
     old.set("early", b"2");
     // A follower has the leader flush.
-    let time = newest_time(server(&old, old.followers()[0]));
+    let time = shown_time(newest_time(server(&old, old.followers()[0])).parse().unwrap());
     old.set("early", b"too late");
     succeed(server(&old, old.leader()), &["archive", "flush"]);
     // One disk is left, so no node restores.
-    let restore = ["--restore-from", &place.location, "--restore-at", &time];
+    let restore = ["--restore-from", &place.location, "--restore-at", time.trim_end_matches('Z')];
     let lost = old.leader();
     old.kill(lost);
     old.nodes[lost].wipe();
@@ -110,6 +111,8 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     until("the empty node says why it waits", || {
         old.log(lost).iter().any(|line| line.contains("--restore-from has no effect")).then_some(())
     });
+    let warns_of_zone = |log: &[String]| log.iter().any(|line| line.contains("has no zone"));
+    assert!(!warns_of_zone(old.log(lost)));
     drop(old);
 
     let mut empty = Cluster::prepare(3, &place.flags());
@@ -137,6 +140,7 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
 
     let mut new = Cluster::start(3, &[&place.flags()[..], &restore, &SLOW_ELECTIONS].concat());
     new.expect_everywhere("early", b"2");
+    until("the restoring node warns", || warns_of_zone(new.log(0)).then_some(()));
     for node in &new.nodes {
         until("the application logs in", || node.try_login_as("shop", &token));
     }
