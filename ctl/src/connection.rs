@@ -278,7 +278,7 @@ impl Client {
 
     /// It is not generic, so that it is compiled once and not for each message.
     async fn call_encoded(&mut self, kind: Kind, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
-        let deadline = Instant::now() + self.leader_wait;
+        let mut deadline = None;
         loop {
             let response = self.send(kind, message.clone(), async |mut grpc, request| {
                 grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
@@ -286,7 +286,14 @@ impl Client {
             // Otherwise its large state would be part of the future of every command.
             let response = Box::pin(response).await;
 
-            if !response.as_ref().is_err_and(Error::lacks_leader) || Instant::now() >= deadline {
+            let may_succeed_later = match &response {
+                Ok(_) => false,
+                // The node may have named a leader that cannot be reached from here. It soon forwards requests again.
+                Err(Error::Unreachable(_)) => self.node.is_some(),
+                Err(error) => error.lacks_leader(),
+            };
+            let now = Instant::now();
+            if !may_succeed_later || now >= *deadline.get_or_insert(now + self.leader_wait) {
                 return response;
             }
             tokio::time::sleep(LEADER_PAUSE).await;
