@@ -75,10 +75,12 @@ OPERATIONS = {
     "stop-leader": "stop and start the leader",
     "restore": "restore into three new nodes",
 }
-RECOVERY_STEPS = {"recover": "recover from one node", "from-archive": "rebuild from an archive"}
-# The size of the data set, as a multiple of that of the operations.
-RECOVERY_SIZES = {"small": 1, "large": 5}
-RECOVERIES = [f"{step}-{size}" for size in RECOVERY_SIZES for step in RECOVERY_STEPS]
+# The step of bench/scale, its title, and the data size as a multiple of that of the operations.
+RECOVERIES = {
+    "recover-small": ("recover", "recover from one node", 1),
+    "recover-large": ("recover", "recover from one node", 5),
+    "from-archive": ("from-archive", "rebuild from an archive", 1),
+}
 
 ACCESS_FILES = {"access-25": 25, "access-250": 250}
 FLAGS_JWT = "flags-jwt"

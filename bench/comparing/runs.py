@@ -104,10 +104,11 @@ def operations(options: Options, names: list[str]) -> Iterator[Row]:
 
 
 def recoveries(options: Options, names: list[str]) -> Iterator[Row]:
-    for size, factor in rows.RECOVERY_SIZES.items():
-        if steps := [step for step in rows.RECOVERY_STEPS if f"{step}-{size}" in names]:
-            for report in scale(options, "vaylix", factor * options.megabytes, steps):
-                yield Row(f"{report['step']}-{size}", report, {})
+    for name in names:
+        step, _, factor = rows.RECOVERIES[name]
+        for report in scale(options, "vaylix", factor * options.megabytes, [step]):
+            if report["step"] == step:
+                yield Row(name, report, {})
 
 
 def access_files(options: Options, names: list[str]) -> Iterator[Row]:
@@ -118,7 +119,9 @@ def access_files(options: Options, names: list[str]) -> Iterator[Row]:
 
 def flags_jwt(options: Options, _: list[str]) -> Iterator[Row]:
     flags = to_flags(only="tokens", load=f"{options.programs}/vaylix-bench-flags")
-    yield from measured(options, "flags", *flags, *to_flags(rounds=options.rounds, seconds=options.seconds))
+    # The two rates are close, so their ratio needs more rounds.
+    flags += to_flags(rounds=3 * options.rounds, seconds=options.seconds)
+    yield from measured(options, "flags", *flags)
 
 
 def footprint(options: Options, _: list[str]) -> Iterator[Row]:

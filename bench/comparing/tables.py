@@ -102,10 +102,9 @@ def operations(known: Rows, megabytes: int) -> Iterator[str]:
 
 def recoveries(known: Rows, megabytes: int) -> Iterator[str]:
     yield from head("Operation", "Data, MB", "Seconds", "Peak MiB of a node")
-    for step, title in rows.RECOVERY_STEPS.items():
-        for size, factor in rows.RECOVERY_SIZES.items():
-            row = known.get(f"{step}-{size}")
-            yield line(title, f"{factor * megabytes:,}", ours(row, "seconds"), ours(row, "peak_mib"))
+    for name, (_, title, factor) in rows.RECOVERIES.items():
+        row = known.get(name)
+        yield line(title, f"{factor * megabytes:,}", ours(row, "seconds"), ours(row, "peak_mib"))
 
 
 def access_files(known: Rows) -> Iterator[str]:
