@@ -8,8 +8,8 @@ from .rows import OPERATIONS, Row, rounded
 
 # The choice does not depend on the results, so a row that Vaylix loses stays in the chart.
 LABELS = {
-    "get-64-2ms": "Reads, one client, 2 ms apart *",
-    "put-64-2ms": "Writes, one client, 2 ms apart *",
+    "get-64-2ms": "Reads, 64 tasks, 2 ms apart *",
+    "put-64-2ms": "Writes, 64 tasks, 2 ms apart *",
     "cluster-set": "Writes over VTP2",
     "tls-put": "Writes, etcd API *",
     "tls-get": "Reads, etcd API *",

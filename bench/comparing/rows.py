@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 GO_CLIENT = {
-    "go-put-1": "Put, 1 client",
+    "go-put-1": "Put, 1 client at the leader",
     "go-put-1000": "Put, 1 kB, 1,000 clients",
     "go-put-large": "Put, 200 kB, 16 clients",
     "go-get-1": "Range, 1 client",
     "go-get-1000": "Range, 1,000 clients",
     "go-renew": "lease renewals",
-    "go-watch-one": "Put to 1,000 watches of one key",
+    "go-watch-one": "Put to 1,000 watches of one key, 8 clients",
     "go-watch-many": "Put among 10,000 watches",
 }
 SECURE_ETCD_API = {

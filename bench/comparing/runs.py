@@ -17,11 +17,17 @@ from .rows import Row
 Report = dict[str, Any]
 
 
+class SkippedError(Exception):
+    """This machine lacks a prerequisite of a script."""
+
+
 def reports(options: Options, program: str, *flags: str) -> list[Report]:
     """What one script has printed, even if it has failed afterwards. It explains its failure itself."""
     command = [sys.executable, str(ROOT / "bench" / program), *flags]
-    _, output = attempt([*command, *to_flags(server=f"{options.programs}/vaylix", json=True)])
+    status, output = attempt([*command, *to_flags(server=f"{options.programs}/vaylix", json=True)])
     print(output, end="", file=sys.stderr)
+    if status == 0 and output.startswith("SKIPPED: "):
+        raise SkippedError
     return [json.loads(line) for line in output.splitlines() if line.startswith("{")]
 
 
@@ -147,8 +153,11 @@ RUNS: list[tuple[Collection[str], Callable[[Options, list[str]], Iterator[Row]]]
 NAMES = [name for names, _ in RUNS for name in names]
 
 
-def measured_rows(options: Options, wanted: Collection[str]) -> Iterator[Row]:
-    """A row that has failed is missing."""
+def measured_rows(options: Options, wanted: Collection[str], skipped: set[str]) -> Iterator[Row]:
+    """A row that has failed is missing. So is one that cannot be measured here: `skipped` gets its name."""
     for names, run in RUNS:
         if selected := [name for name in names if name in wanted]:
-            yield from (row for row in run(options, selected) if row.name in selected)
+            try:
+                yield from (row for row in run(options, selected) if row.name in selected)
+            except SkippedError:
+                skipped.update(selected)
