@@ -4,10 +4,11 @@ import contextlib
 import http.client
 import json
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from programs import all_reach
-from providers import USER, Provider, Providers
+from providers import BATCH, USER, Provider, Providers
 
 from harness.feature_flags import PREFIX, SET
 from harness.scenario import check, expect
@@ -155,4 +156,22 @@ def large_sets(providers: Providers) -> None:
     providers.cluster.ctl("key", "delete", "--prefix", f"{PREFIX}large/", "--yes")
 
 
-EVALUATIONS = {step.__name__: step for step in (unusual_flags, short_version, large_sets)}
+def changing_users(providers: Providers) -> None:
+    """A page has the flags of one user. It must not show them for the next, if a flag changes in between."""
+    providers.flag("create", "half")
+    providers.flag("rollout", "half", "50")
+    apply(providers, {"restless": FLAG})
+    providers.all_give("restless", True, "each provider gets a new flag")
+    expected = of_the_node(providers, "half", [f"visitor-{at}" for at in range(BATCH)])
+    # Both pages share this code. flagd's provider keeps whichever response arrives last, for either user.
+    for page in (one for one in providers.examples if one.name == "browser-ofrep"):
+        with ThreadPoolExecutor(1) as pool:
+            asking = pool.submit(differing, page, "half", expected)
+            while not asking.done():
+                providers.flag("off", "restless")
+                providers.flag("on", "restless")
+        wrong = asking.result()
+        check(not wrong, f"{page.name} shows each user's own value while another flag changes", wrong[:5])
+
+
+EVALUATIONS = {step.__name__: step for step in (changing_users, unusual_flags, short_version, large_sets)}
