@@ -224,6 +224,14 @@ fn fixed_recoveries_keep_all_promises() {
     expect_states(&["recoveries"], summary, search_from(first + FIXED_RECOVERY_COUNT), Plan::draw);
 }
 
+/// In this run, the leader is deposed after it has sent a snapshot to a joining node, and before it commits the addition.
+#[test]
+#[cfg(tokio_unstable)]
+fn a_former_member_whose_addition_is_lost_asks_again() {
+    const SEED: u64 = 16_714_179_733_687_867_017;
+    expect_no_finding(SEED..SEED + 1, |_| false);
+}
+
 #[test]
 fn the_known_faults_of_a_recovery_are_found() {
     for known in KNOWN_RECOVERY_FAULTS {

@@ -250,8 +250,8 @@ impl Membership {
             false
         } else {
             // Without a leader the membership does not change.
-            let Some(is_member) = self.is_member().await else { return };
-            !is_member
+            let Some((_, leader)) = self.find_leader().await else { return };
+            !leader.members.iter().any(|listed| listed.node == self.local.id())
         };
         if !self.local.state.set_removed(is_removed) {
             return;
@@ -267,8 +267,8 @@ impl Membership {
         }
     }
 
-    /// Whether the current leader lists this node as a member; `None` if no leader is found.
-    async fn is_member(&self) -> Option<bool> {
+    /// Asks the other members for the current leader. Returns it with its own response.
+    async fn find_leader(&self) -> Option<(MemberEntry, NodeInfo)> {
         let own = self.local.id();
         let query = async |peer: Peer| self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
         for known in self.peers.members().into_iter().filter(|listed| listed.node != own) {
@@ -277,7 +277,7 @@ impl Membership {
             // Only the leader itself is sure to have the newest membership.
             let Some(leader) = query(listed.peer()).await else { continue };
             if leader.leader == Some(leader.node) {
-                return Some(leader.members.iter().any(|listed| listed.node == own));
+                return Some((listed.clone(), leader));
             }
         }
         None
@@ -301,7 +301,16 @@ impl Membership {
         let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
         let namesakes = members.iter().filter(|listed| listed.member.name == self.local.config.name);
         let is_replacing = namesakes.filter(|listed| listed.voter).any(|listed| listed.node != own);
-        let joins = self.local.config.joins || former::may_join(&members, &self.local.config.name);
+        let is_awaited = former::may_join(&members, &self.local.config.name);
+        if is_awaited && self.local.state.is_removed() {
+            // The entry that added this node may have been lost with its leader. After a real removal, the
+            // current leader no longer expects this node.
+            let (leader, info) = self.find_leader().await.ok_or(ClusterError::NoLeader)?;
+            if former::may_join(&info.members, &self.local.config.name) {
+                return self.ask_to_join(&leader).await;
+            }
+        }
+        let joins = self.local.config.joins || is_awaited;
         if joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
             return self.ask_to_join(&self.peers.listed_leader()?).await;

@@ -329,6 +329,7 @@ impl Membership {
     }
 
     /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
+    /// A recovered cluster also accepts a [former] member that it still expects, because a removal ends that.
     pub(crate) async fn admit(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
@@ -336,7 +337,8 @@ impl Membership {
         if found.node != node || !self.namesakes(&member.name, node).is_empty() {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
         }
-        if found.initialized && self.peers.member(node).is_none() {
+        let is_awaited = former::may_join(&self.peers.members(), &member.name);
+        if found.initialized && self.peers.member(node).is_none() && !is_awaited {
             return Err(ClusterError::NotEmpty(member.name));
         }
         // A host that has lost its disk and returns under another name would count as two voters, one of them
