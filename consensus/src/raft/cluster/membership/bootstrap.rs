@@ -302,13 +302,16 @@ impl Membership {
         let namesakes = members.iter().filter(|listed| listed.member.name == self.local.config.name);
         let is_replacing = namesakes.filter(|listed| listed.voter).any(|listed| listed.node != own);
         let is_awaited = former::may_join(&members, &self.local.config.name);
-        if is_awaited && self.local.state.is_removed() {
-            // The entry that added this node may have been lost with its leader. After a real removal, the
-            // current leader no longer expects this node.
-            let (leader, info) = self.find_leader().await.ok_or(ClusterError::NoLeader)?;
-            if former::may_join(&info.members, &self.local.config.name) {
-                return self.ask_to_join(&leader).await;
-            }
+        // The entry that added this node may have been lost with its leader. After a real removal, the current
+        // leader no longer expects this name. If another member has the name, this node must replace it instead.
+        if is_awaited
+            && !is_voter
+            && self.local.state.is_removed()
+            && let Some((leader, info)) = self.find_leader().await
+            && former::may_join(&info.members, &self.local.config.name)
+            && info.members.iter().all(|listed| listed.member.name != self.local.config.name)
+        {
+            return self.ask_to_join(&leader).await;
         }
         let joins = self.local.config.joins || is_awaited;
         if joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
