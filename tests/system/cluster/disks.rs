@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::wire::{self, set_command};
-use vaylix_testkit::{Mount, Server, Stall, binary, ctl};
+use vaylix_testkit::{Mount, Server, Stall, binary, ctl, http};
 
 use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
@@ -447,7 +447,7 @@ fn a_leader_whose_disk_hangs_in_a_rotation_steps_down() {
     if !Stall::is_allowed() {
         return;
     }
-    let cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let cluster = Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat());
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let leader = cluster.leader();
@@ -457,8 +457,12 @@ fn a_leader_whose_disk_hangs_in_a_rotation_steps_down() {
 
     let endpoint = ctl::admin_address(server);
     let rotation = std::thread::spawn(move || ctl::ctl(&endpoint, &["storage", "rotate-key"]));
-    until("it says so", || (cluster.nodes[leader].health().get("reason")? == "disk_failing").then_some(()));
     until("another leader", || cluster.find_leader().filter(|next| *next != leader));
+    // Its health names the disk only while it leads. After that, the reason can be that it knows no leader.
+    until("it reports the disk", || {
+        let page = http::get(server.metrics_address()?, "/metrics").ok()?.text();
+        page.lines().any(|line| line == "vaylix_disk_failing 1").then_some(())
+    });
     cluster.set("k", b"w");
 
     stall.end().unwrap();

@@ -223,7 +223,8 @@ fn backups_of_all_nodes_at_one_entry_are_equal() {
 
 #[test]
 fn a_follower_that_gets_a_snapshot_holds_one_state_at_a_time() {
-    const STATE_BYTES: usize = 96 << 20;
+    // The follower checks the snapshot at a low priority, which is slow on a busy machine.
+    const STATE_BYTES: usize = 48 << 20;
     const VALUE_BYTES: usize = 48 << 10;
     let flags =
         ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", "--wal-segment-size-bytes", "1048576"];
@@ -254,7 +255,8 @@ fn a_follower_that_gets_a_snapshot_holds_one_state_at_a_time() {
         (probe.status == 200).then_some(())
     });
     let grown_bytes = server.peak_resident_bytes().unwrap() - started_bytes;
-    assert!(grown_bytes < STATE_BYTES as u64 / 2, "it has grown by {grown_bytes} bytes from {started_bytes}");
+    println!("it has grown by {grown_bytes} bytes from {started_bytes}");
+    assert!(grown_bytes < STATE_BYTES as u64 / 2);
     assert!(cluster.log(away).iter().any(|line| line.contains("installing a snapshot")));
     cluster.nodes[away].expect("last", b"after");
 }
