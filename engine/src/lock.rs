@@ -25,7 +25,7 @@ const HOLDER_BYTES_MAX: u64 = 64;
 /// The operating system releases it when the process ends for any reason. The file stays; its content (the process id
 /// of the last exclusive owner) is only informative.
 pub struct DirectoryLock {
-    _file: File,
+    file: File,
 }
 
 /// How a directory that is opened read-only is locked.
@@ -52,7 +52,7 @@ impl DirectoryLock {
         let holder = format!("process {}\n", std::process::id());
         let written = file.write_all(holder.as_bytes()).and_then(|()| file.set_len(holder.len() as u64));
         written.map_err(failed)?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
     }
 
     /// Takes the lock, or fails immediately. Changes nothing, not even the lock file, so permission to read is enough.
@@ -68,7 +68,17 @@ impl DirectoryLock {
             LockMode::Exclusive => OpenOptions::new().read(true).write(true).open(path).ok(),
         };
         let opened = if_exists(writable.map_or_else(|| File::open(path), Ok)).map_err(failed)?;
-        opened.map(|file| lock(&file, path, mode).map(|()| Self { _file: file })).transpose()
+        opened.map(|file| lock(&file, path, mode).map(|()| Self { file })).transpose()
+    }
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child process that is being started shares the lock until it executes its
+        // program.
+        if let Err(error) = self.file.unlock() {
+            tracing::debug!(%error, "cannot unlock the data directory before closing its lock file");
+        }
     }
 }
 
@@ -134,5 +144,16 @@ mod tests {
         drop((first, second));
         assert!(DirectoryLock::acquire_existing(&path, LockMode::Exclusive).unwrap().is_some());
         assert_eq!(std::fs::read(&path).unwrap(), content);
+    }
+
+    #[test]
+    fn a_child_process_does_not_keep_a_released_lock() {
+        let root = crate::testing::scratch();
+        let path = root.path().join("LOCK");
+        let lock = DirectoryLock::acquire(&path).unwrap();
+        // A child has such a copy of each descriptor until it executes its program.
+        let _inherited = lock.file.try_clone().unwrap();
+        drop(lock);
+        DirectoryLock::acquire(&path).unwrap();
     }
 }

@@ -1,5 +1,7 @@
 //! A server process on a free loopback port.
 
+use std::fs::{File, TryLockError};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -9,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use crate::process::{self, Process};
-use crate::{binary, scratch};
+use crate::{binary, scratch, wait};
 
 /// The text the server logs once it accepts connections, followed by its address.
 const READY: &str = "listener ready on ";
@@ -238,12 +240,30 @@ impl Server {
         self.process.wait()
     }
 
-    /// Kills it outright, as a crash would.
+    /// Kills it outright, as a crash would, and waits until its data directory is unlocked.
     ///
     /// # Errors
-    /// When it cannot be killed.
+    /// When it cannot be killed, or the directory stays locked.
     pub fn kill(&mut self) -> Result<()> {
-        self.process.kill()
+        self.process.kill()?;
+        // A child that the server was starting, such as a restore drill, shares the lock until it executes its
+        // program.
+        let is_unlocked = || (!self.has_directory_lock()).then_some(());
+        wait::within("the killed server's data directory is unlocked", process::TIMEOUT, is_unlocked)
+    }
+
+    fn has_directory_lock(&self) -> bool {
+        let Ok(file) = File::open(self.data_dir.join("LOCK")) else { return false };
+        let holder = format!("process {}\n", self.process.id());
+        if !io::read_to_string(&file).is_ok_and(|content| content == holder) {
+            return false;
+        }
+        match file.try_lock_shared() {
+            // Closing the file is not enough, because another test may be starting a process that inherits it.
+            Ok(()) => file.unlock().expect("a held lock can be released"),
+            Err(error) => return matches!(error, TryLockError::WouldBlock),
+        }
+        false
     }
 
     /// Starts it again, after [`Server::stop`] or [`Server::kill`], on the same directory with the same flags.
