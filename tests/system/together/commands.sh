@@ -86,7 +86,7 @@ start() {
     fi
     vaylix --data-dir "$place/n$1" --node-id "n$1" --port "${1}9173" --admin-port "${1}9174" \
         --etcd-port "${1}9175" --flags-port "${1}9176" --archive "file://$place/archive" \
-        --archive-key-file "$place/key" --backup-dir "$place/backups" --audit-commands \
+        --archive-key-file "$place/key" --archive-drill-hours 0 --backup-dir "$place/backups" --audit-commands \
         --auth-failure-limit 100000 "${cluster[@]}" "${@:2}" >>"$place/n$1.log" 2>&1 &
     processes[$1]=$!
 }
