@@ -5,13 +5,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use vaylix_consensus::Seed;
 use vaylix_consensus::recover::Request;
 use vaylix_engine::replacement;
 
 use super::local::LocalNode;
-use super::{POLL_INTERVAL, RESTORE_TIME_MAX, collect, say};
+use super::{POLL_INTERVAL, RESTORE_TIME_MAX, SETTLE_TIME_MAX, collect, say};
 use crate::error::{ServerError, refuse};
-use vaylix_consensus::recover::plan::{Node, Progress, progress};
+use vaylix_consensus::recover::plan::{Node, Progress, progress, reserved_nodes};
 
 /// How long a restart, an election or a join may be stuck. A supervisor may have to start the server.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
@@ -71,12 +72,7 @@ pub(super) async fn run(
         let short_wait = |reason| Wait { reason, time_max: STEP_TIME_MAX };
         let wait = match progress(&survey, request, expected) {
             Progress::Done => return Ok(()),
-            Progress::Failed(cause) => {
-                return refuse(format!(
-                    "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, \
-                     and run this command again"
-                ));
-            }
+            Progress::Failed(cause) => return report_failure(local, request, &seeds, cause).await,
             Progress::Restoring => {
                 Wait { reason: format!("{source} is restoring"), time_max: RESTORE_TIME_MAX }
             }
@@ -108,6 +104,33 @@ pub(super) async fn run(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The other nodes learn of a failure only from the source, and the operator may stop it to remove the cause.
+/// So the command ends only after they have returned to their cluster.
+async fn report_failure(
+    local: &LocalNode,
+    request: &Request,
+    seeds: &[Seed],
+    cause: &str,
+) -> Result<(), ServerError> {
+    let source = &request.source.name;
+    let deadline = Instant::now() + SETTLE_TIME_MAX;
+    let warning = loop {
+        let reserved = reserved_nodes(&collect::only(local, seeds).await, request);
+        if reserved.is_empty() {
+            break String::new();
+        }
+        if Instant::now() >= deadline {
+            break format!(". These nodes do not serve until they reach {source}: {}", reserved.join(", "));
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+
+    refuse(format!(
+        "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, and run this \
+         command again{warning}"
+    ))
 }
 
 /// Prints the progress of a restore from the archive, whenever it differs from `last`. Only the source has it.

@@ -76,6 +76,13 @@ fn is_voter(leader: &Node, node: &Node) -> bool {
     leader.report.members.iter().any(|member| member.node == node.report.node && member.is_voter)
 }
 
+/// The nodes that take no part in their cluster because of this request.
+#[must_use]
+pub fn reserved_nodes(survey: &Survey, request: &Request) -> Vec<String> {
+    let reserved = survey.nodes.iter().filter(|node| node.report.is_reserved_for(request));
+    reserved.map(|node| node.seed.name.clone()).collect()
+}
+
 /// Whether a participant may be restarting, or has yet to learn that the source has given up.
 #[must_use]
 pub fn is_between_steps(survey: &Survey, request: &Request) -> bool {

@@ -17,7 +17,7 @@ use crate::recover::{
 };
 use crate::{ClusterId, Seed};
 
-pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress};
+pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress, reserved_nodes};
 pub use self::rebuild::running_elsewhere;
 pub use self::refusal::Refusal;
 pub use self::survey::{Node, Silence, Silent, Survey};

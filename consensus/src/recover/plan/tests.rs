@@ -434,6 +434,17 @@ fn a_request_is_followed_until_the_expected_nodes_vote() {
 }
 
 #[test]
+fn nodes_stay_reserved_until_they_learn_of_a_failure() {
+    let table = "failed, pending, empty pending | | n2 n3
+                 failed, data, empty pending    | | n3
+                 failed, pending, down          | | n2";
+    check(table, |survey, _| reserved_nodes(survey, &request()).join(" "));
+
+    let other = Request { new: id(3), ..request() };
+    assert!(reserved_nodes(&survey("failed, pending, empty pending"), &other).is_empty());
+}
+
+#[test]
 fn only_former_members_that_can_join_are_expected() {
     let table = "new leads, pending, empty, empty    | | n2 n3
                  new leads, data, data               | | n2
