@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use vaylix_consensus::Seed;
 use vaylix_consensus::recover::Request;
 use vaylix_engine::replacement;
 
@@ -72,7 +71,13 @@ pub(super) async fn run(
         let short_wait = |reason| Wait { reason, time_max: STEP_TIME_MAX };
         let wait = match progress(&survey, request, expected) {
             Progress::Done => return Ok(()),
-            Progress::Failed(cause) => return report_failure(local, request, &seeds, cause).await,
+            Progress::Failed(cause) => {
+                let message = format!(
+                    "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, \
+                     and run this command again"
+                );
+                return report_failure(local, request, message).await;
+            }
             Progress::Restoring => {
                 Wait { reason: format!("{source} is restoring"), time_max: RESTORE_TIME_MAX }
             }
@@ -108,29 +113,28 @@ pub(super) async fn run(
 
 /// The other nodes learn of a failure only from the source, and the operator may stop it to remove the cause.
 /// So the command ends only after they have returned to their cluster.
-async fn report_failure(
+pub(super) async fn report_failure(
     local: &LocalNode,
     request: &Request,
-    seeds: &[Seed],
-    cause: &str,
+    message: String,
 ) -> Result<(), ServerError> {
-    let source = &request.source.name;
+    let others = request.participants.iter().map(|one| &one.seed).filter(|seed| **seed != request.source);
+    let seeds: Vec<_> = others.cloned().collect();
     let deadline = Instant::now() + SETTLE_TIME_MAX;
-    let warning = loop {
-        let reserved = reserved_nodes(&collect::only(local, seeds).await, request);
+    loop {
+        let reserved = reserved_nodes(&collect::only(local, &seeds).await, request);
         if reserved.is_empty() {
-            break String::new();
+            return refuse(message);
         }
         if Instant::now() >= deadline {
-            break format!(". These nodes do not serve until they reach {source}: {}", reserved.join(", "));
+            return refuse(format!(
+                "{message}. These nodes may not serve until they reach {}, or are restarted: {}",
+                request.source.name,
+                reserved.join(", ")
+            ));
         }
         sleep(POLL_INTERVAL).await;
-    };
-
-    refuse(format!(
-        "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, and run this \
-         command again{warning}"
-    ))
+    }
 }
 
 /// Prints the progress of a restore from the archive, whenever it differs from `last`. Only the source has it.

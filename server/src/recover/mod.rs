@@ -278,7 +278,8 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
     let source = &request.source.name;
     match local.caller.begin(&request).await {
         Err(error) if error.code.is_some() => {
-            return refuse(format!("nothing was changed: {}. Run the command again", error.reason));
+            let message = format!("nothing was changed: {}. Run the command again", error.reason);
+            return follow::report_failure(local, &request, message).await;
         }
         // The restart can close the connection before the response. The source's next report tells the outcome.
         Ok(()) | Err(_) => {

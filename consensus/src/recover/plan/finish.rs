@@ -1,5 +1,6 @@
 //! The decisions after a request has been made: what to wait for, which node to add, and when to clean up.
 
+use crate::config::Seed;
 use crate::recover::{Reach, Request};
 
 use super::{Node, Refusal, Silence, Survey};
@@ -76,11 +77,16 @@ fn is_voter(leader: &Node, node: &Node) -> bool {
     leader.report.members.iter().any(|member| member.node == node.report.node && member.is_voter)
 }
 
-/// The nodes that take no part in their cluster because of this request.
+/// The participants that are still reserved for a request that its source has given up. One that accepts connections
+/// and does not respond is included, because only a restart would end its reservation without the source.
 #[must_use]
 pub fn reserved_nodes(survey: &Survey, request: &Request) -> Vec<String> {
-    let reserved = survey.nodes.iter().filter(|node| node.report.is_reserved_for(request));
-    reserved.map(|node| node.seed.name.clone()).collect()
+    let is_reserved = |seed: &&Seed| match survey.named(&seed.name) {
+        Some(node) => node.report.is_reserved_for(request),
+        None => survey.silent_at(&seed.address).is_some_and(|silent| silent.silence == Silence::Listens),
+    };
+    let others = request.participants.iter().map(|one| &one.seed).filter(|seed| **seed != request.source);
+    others.filter(is_reserved).map(|seed| seed.name.clone()).collect()
 }
 
 /// Whether a participant may be restarting, or has yet to learn that the source has given up.

@@ -435,13 +435,17 @@ fn a_request_is_followed_until_the_expected_nodes_vote() {
 
 #[test]
 fn nodes_stay_reserved_until_they_learn_of_a_failure() {
-    let table = "failed, pending, empty pending | | n2 n3
-                 failed, data, empty pending    | | n3
-                 failed, pending, down          | | n2";
+    let table = "failed, pending, empty       | | n2
+                 failed, empty pending, empty | | n2
+                 failed, starting, starting   | | n2
+                 starting, pending, empty     | | n2";
     check(table, |survey, _| reserved_nodes(survey, &request()).join(" "));
 
+    for nodes in ["failed, data, empty", "failed, down, empty"] {
+        assert!(reserved_nodes(&survey(nodes), &request()).is_empty(), "{nodes}");
+    }
     let other = Request { new: id(3), ..request() };
-    assert!(reserved_nodes(&survey("failed, pending, empty pending"), &other).is_empty());
+    assert!(reserved_nodes(&survey("failed, pending, empty"), &other).is_empty());
 }
 
 #[test]

@@ -86,6 +86,22 @@ fn a_node_that_could_not_restart_or_move_its_files_stops_no_cluster() {
 }
 
 #[test]
+fn a_source_that_cannot_store_the_request_can_be_stopped_after_the_error() {
+    let mut cluster = start(3, &[]);
+    let source = cluster.leader();
+    let node = &cluster.nodes[source];
+    let arguments = format!("--at {} --from {} --yes", last_change(&cluster), node.name);
+    write(&cluster, b"mistake");
+
+    // The source stores the request after it has reserved the other nodes.
+    fs::create_dir(node.dir().join("recovery.request.tmp")).unwrap();
+    recover(node, &arguments).fails(REFUSED, &["nothing was changed", "recovery.request"]);
+    cluster.kill(source);
+
+    expect_one_cluster(&cluster, b"mistake");
+}
+
+#[test]
 #[ignore = "run by `tests/slow recover`"]
 fn old_files_are_cleaned_on_a_disk_without_room_for_an_empty_file() {
     let Some(mount) = Mount::of_xfs() else { return };
