@@ -306,12 +306,16 @@ fn settings_are_listed_with_their_sources_and_without_secrets() {
 fn events_report_status_and_metrics() {
     let server = Server::start(&[]).unwrap();
     let browser = Browser::log_in(&server, ADMIN);
-    let mut events = browser.events("/v1/events");
+    // The server polls for its leader, so the history is empty right after the start.
+    let (mut events, history) = wait::until("the history has a leader", || {
+        let mut events = browser.events("/v1/events");
+        let (first, history) = events.next_event().unwrap().unwrap();
+        assert_eq!(first, "history");
+        let history: Value = serde_json::from_str(&history).unwrap();
+        history.get("leaders").is_some().then_some((events, history))
+    });
     assert_eq!(events.head.header("content-type"), "text/event-stream");
     assert_eq!(events.head.header("cache-control"), "no-store");
-    let (first, history) = events.next_event().unwrap().unwrap();
-    assert_eq!(first, "history");
-    let history: Value = serde_json::from_str(&history).unwrap();
     assert!(history["leaders"][0]["term"].as_str().is_some(), "{history}");
     assert!(history["leaders"][0]["leaderName"].as_str().is_some_and(|name| !name.is_empty()), "{history}");
 
