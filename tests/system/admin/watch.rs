@@ -194,7 +194,8 @@ fn a_request_waits_for_the_next_change_of_a_key() {
     // While nothing changes, newer tokens come all the same, so that the history does not run away.
     put(&server, "other", "z");
     wait::until("a newer token", || {
-        let answer = get(at, &authorization, &format!("flag?after={after}&wait=100ms"));
+        // Progress notifications come every 15 seconds. With a shorter wait, all of them can fall between two requests.
+        let answer = get(at, &authorization, &format!("flag?after={after}&wait=16s"));
         assert_eq!(answer.status, 204, "{}", answer.text());
         (answer.header("vaylix-token") != after).then_some(())
     });
