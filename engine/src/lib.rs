@@ -16,7 +16,6 @@ pub mod etcd;
 #[cfg(test)]
 mod failpoints;
 pub mod feature_level;
-pub mod glob;
 pub mod histogram;
 pub mod kek;
 pub mod key;
@@ -52,3 +51,4 @@ pub use kek::Kek;
 pub use key::Key;
 pub use keyring::Keyring;
 pub use layout::DataDir;
+pub use vaylix_rules::glob;

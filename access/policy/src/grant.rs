@@ -2,10 +2,9 @@
 //!
 //! The pattern language is the one of `SCAN … MATCH` (`*` any run, `?` one character, everything else
 //! literal), so what a grant allows to read one by one is exactly what it allows to list. A `SCAN` is allowed
-//! only when the grant provably covers the requested pattern, see [`covers`].
+//! only when the grant provably covers the requested pattern, see [`Pattern::covers`].
 
 use std::fmt;
-use std::str::Chars;
 
 use vaylix_engine::glob::Pattern;
 use vaylix_proto::Text;
@@ -139,7 +138,7 @@ impl Rights {
         needed.without(self.everywhere).iter().all(|permission| {
             self.scoped
                 .iter()
-                .any(|grant| grant.permission == permission && covers(&grant.pattern, requested))
+                .any(|grant| grant.permission == permission && Pattern::new(&grant.pattern).covers(requested))
         })
     }
 
@@ -157,63 +156,16 @@ impl Rights {
     /// The patterns on which the permission holds, and that cover the prefix.
     fn covering(&self, permission: Permission, prefix: &[u8]) -> impl Iterator<Item = Pattern<'_>> {
         let everywhere = self.everywhere.contains(permission).then_some(Pattern::ALL);
-        let scoped = self
-            .scoped
-            .iter()
-            .filter(move |grant| grant.permission == permission && covers_prefix(&grant.pattern, prefix));
+        let scoped = self.scoped.iter().filter(move |grant| {
+            grant.permission == permission && Pattern::new(&grant.pattern).covers_prefix(prefix)
+        });
         everywhere.into_iter().chain(scoped.map(|grant| Pattern::new(&grant.pattern)))
-    }
-}
-
-/// Whether `granted` matches every key with this prefix: it matches the prefix, and its final `*` takes the rest.
-/// For a prefix without `*` and `?`, this is [`covers`] for the pattern `PREFIX*`.
-fn covers_prefix(granted: &str, prefix: &[u8]) -> bool {
-    // A prefix of the etcd API can end inside a character. Each of those bytes would satisfy a `?`, although a key
-    // can complete them to a single character. So only the first of them counts.
-    let unfinished_len = prefix.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
-    let certain = &prefix[..prefix.len() - unfinished_len.saturating_sub(1)];
-
-    granted.ends_with('*') && Pattern::new(granted).matches_bytes(certain)
-}
-
-/// Whether every key matched by `requested` is provably matched by `granted`.
-///
-/// The granted pattern is matched against the *text* of the requested one, where a requested `*` can be
-/// taken only by a granted `*`, and a requested `?` only by a granted `?` or `*`. Whatever the requested
-/// wildcards stand for, the granted wildcards that took them can then take it too, so a "yes" is always
-/// right. Some true inclusions (`*?` in `?*`) are not seen and count as "no".
-///
-/// Time is bounded by the product of the lengths, both bounded by the key limit; nothing is allocated.
-fn covers(granted: &str, requested: &str) -> bool {
-    let (mut grant, mut request) = (granted.chars(), requested.chars());
-    // The position after the last granted star, and the text that it has not consumed yet.
-    let mut star: Option<(Chars<'_>, Chars<'_>)> = None;
-    loop {
-        let (mut grant_rest, mut request_rest) = (grant.clone(), request.clone());
-        match (grant_rest.next(), request_rest.next()) {
-            (None, None) => return true,
-            (Some('*'), _) => {
-                star = Some((grant_rest.clone(), request.clone()));
-                grant = grant_rest;
-            }
-            (Some(allowed), Some(asked)) if asked != '*' && (allowed == '?' || allowed == asked) => {
-                (grant, request) = (grant_rest, request_rest);
-            }
-            _ => {
-                let Some((behind, left)) = &mut star else { return false };
-                if left.next().is_none() {
-                    return false;
-                }
-                (grant, request) = (behind.clone(), left.clone());
-            }
-        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Grant, Rights, covers};
-    use vaylix_engine::glob::Pattern;
+    use super::{Grant, Rights};
     use vaylix_proto::permission::{Permission, Permissions};
 
     const READ: Permissions = Permissions::of(&[Permission::Read]);
@@ -223,84 +175,6 @@ mod tests {
         let grants: Vec<Grant> =
             grants.iter().map(|(permission, pattern)| Grant::new(*permission, (*pattern).into())).collect();
         Rights::of(grants.iter())
-    }
-
-    #[test]
-    fn coverage_that_can_be_proven() {
-        for (granted, requested) in [
-            ("*", ""),
-            ("*", "*"),
-            ("*", "?x*"),
-            ("app:*", "app:*"),
-            ("app:*", "app:1*"),
-            ("app:*", "app:"),
-            ("app:*", "app:?"),
-            ("a*c*e", "a*c*e"),
-            ("a*c*e", "abcde"),
-            ("a*c*e", "a?c?e*e"),
-            ("ab*ba", "abba"),
-            ("?", "?"),
-            ("?", "x"),
-            ("?*", "??"),
-            ("**", "*"),
-            ("", ""),
-            ("*é", "?é"),
-        ] {
-            assert!(covers(granted, requested), "{granted:?} covers {requested:?}");
-        }
-    }
-
-    #[test]
-    fn coverage_that_does_not_hold() {
-        for (granted, requested) in [
-            ("app:*", "*"),
-            ("app:*", "a*"),
-            ("app:*", "?pp:*"),
-            ("app:*", "app"),
-            ("ab*ba", "aba"),
-            ("a*c*e", "a*e"),
-            ("?", "*"),
-            ("?", ""),
-            ("?", "??"),
-            ("x", "?"),
-            ("", "*"),
-            ("", "a"),
-            ("a", ""),
-            ("?*", "*"),
-        ] {
-            assert!(!covers(granted, requested), "{granted:?} does not cover {requested:?}");
-        }
-    }
-
-    /// Over a small alphabet, every "yes" is checked against the matcher on every short key.
-    #[test]
-    fn covered_patterns_never_match_more() {
-        fn texts(alphabet: &[char], len_max: usize) -> Vec<String> {
-            let mut all = vec![String::new()];
-            let mut last = all.clone();
-            for _ in 0..len_max {
-                last = last
-                    .iter()
-                    .flat_map(|text| alphabet.iter().map(move |letter| format!("{text}{letter}")))
-                    .collect();
-                all.extend(last.iter().cloned());
-            }
-            all
-        }
-        let patterns = texts(&['a', 'b', '*', '?'], 3);
-        let keys = texts(&['a', 'b', '*', '?'], 4);
-        let mut proven = 0;
-        for granted in &patterns {
-            let granted_pattern = Pattern::new(granted);
-            for requested in patterns.iter().filter(|requested| covers(granted, requested)) {
-                proven += 1;
-                let requested_pattern = Pattern::new(requested);
-                for key in keys.iter().filter(|key| requested_pattern.matches(key)) {
-                    assert!(granted_pattern.matches(key), "{granted} covers {requested} but not {key}");
-                }
-            }
-        }
-        assert!(proven > 500, "{proven}");
     }
 
     #[test]

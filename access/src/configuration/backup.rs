@@ -10,8 +10,9 @@ use vaylix_engine::prefixes::{
 };
 use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, OperationKind};
+use vaylix_rules::limits::PREFIXES_MAX;
 
-use super::prefixes::{PREFIXES_MAX, check, check_level, check_rules_level, new_rules, too_many_prefixes};
+use super::prefixes::{check, check_level, check_rules_level, new_rules, too_many_prefixes};
 use super::{edit_settings, quotas};
 use crate::core::rbac::edit::Edit;
 use crate::core::{Caller, Limits, Operation};

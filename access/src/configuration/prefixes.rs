@@ -1,7 +1,5 @@
 //! Lists and changes managed prefixes.
 
-use std::ops::RangeInclusive;
-
 use vaylix_consensus::ProposeError;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::glob::Pattern;
@@ -11,6 +9,9 @@ use vaylix_engine::prefixes::{
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::{Extent, KeyHistory};
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
+use vaylix_rules::limits::{
+    ALL_HISTORY_BYTES_MAX, PREFIXES_MAX, check_flag_set_name, check_history, check_secrets,
+};
 
 use super::quotas::{PrefixUse, sees_usage};
 use super::{Configuration, edit_settings};
@@ -19,19 +20,10 @@ use crate::core::execute::proposal_error;
 use crate::core::rbac::edit::Edit;
 use crate::core::{CallFuture, Caller, Identity, Limits, Operation, RequestContext, size_limits};
 
-pub(super) const PREFIXES_MAX: usize = 256;
-const SECRETS_MAX: usize = 32;
-/// The longest pattern of secrets, and the longest name of a flag set.
-const TEXT_BYTES_MAX: usize = 128;
 /// The bytes of keys and values that a dry run matches, for all its patterns together.
 const COUNTED_BYTES_MAX: usize = 64 << 20;
 
 const HISTORY_DEFAULT: HistoryLimits = HistoryLimits { age_ms: 365 * 24 * 60 * 60 * 1000, bytes: 16 << 20 };
-/// A change of the rules can move a whole history, on the thread that applies the log.
-const HISTORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(256 << 20);
-/// Enough for every prefix to have a history of the default size.
-const ALL_HISTORY_BYTES_MAX: u64 = PREFIXES_MAX as u64 * HISTORY_DEFAULT.bytes;
-const HISTORY_AGE_MS_MIN: u64 = 1000;
 
 /// A managed prefix.
 #[derive(Clone, Debug)]
@@ -314,11 +306,7 @@ pub(super) fn check(
         return Err(too_many_prefixes());
     }
     if let Some(HistoryLimits { age_ms, bytes }) = rules.history {
-        if age_ms < HISTORY_AGE_MS_MIN || !HISTORY_BYTES.contains(&bytes) {
-            return Err(invalid(
-                "the history retention must be at least one second, and the history size must be from 64 KiB to 256 MiB",
-            ));
-        }
+        check_history(age_ms, bytes).map_err(invalid)?;
         let used: u64 =
             others().filter_map(|managed| managed.rules.history).map(|history| history.bytes).sum();
         if used + bytes > ALL_HISTORY_BYTES_MAX {
@@ -328,20 +316,10 @@ pub(super) fn check(
             )));
         }
     }
-    let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
-    if rules.secrets.len() > SECRETS_MAX || !rules.secrets.iter().all(is_fit) {
-        return Err(invalid(format_args!(
-            "a prefix can have at most {SECRETS_MAX} secret patterns, each 1 to {TEXT_BYTES_MAX} bytes long"
-        )));
-    }
+    check_secrets(rules.secrets.iter()).map_err(invalid)?;
     rules.secrets.iter().try_for_each(|pattern| size_limits::check_pattern(pattern, limits))?;
     let Some(FlagSet { name, .. }) = &rules.flags else { return Ok(()) };
-    // A name appears in selectors, between `=` and `,`.
-    if !is_fit(name) || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
-        return Err(invalid(format_args!(
-            "a flag set name can have at most {TEXT_BYTES_MAX} characters, which must be letters, digits or -_./"
-        )));
-    }
+    check_flag_set_name(name).map_err(invalid)?;
     if rules.history.is_none() {
         return Err(invalid("a flag set requires history to be enabled"));
     }

@@ -9,14 +9,13 @@ use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::{Quota, Quotas, RECORD_PREFIX, bytes_of};
 use vaylix_engine::state::{PrefixUsage, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
+use vaylix_rules::limits::QUOTAS_MAX;
 
 use super::{Configuration, edit_settings};
 use crate::core::errors::{self, invalid};
 use crate::core::execute::proposal_error;
 use crate::core::rbac::edit::Edit;
 use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
-
-const QUOTAS_MAX: usize = 1024;
 
 /// The usage of a prefix. A key counts for every prefix that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]

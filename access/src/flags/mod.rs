@@ -216,21 +216,11 @@ fn permitted(policy: &Policy, identity: &Identity, needed: Permission) -> Vec<Se
     sets
 }
 
-/// The set of a request that names none: the only permitted one, or else the only one under a grant of the form
-/// `PREFIX*`. Clients rely on the second case, because before release 0.18 no other grant permitted a set.
 fn default_set<'a>(permitted: &'a [SetName], identity: &Identity, needed: Permission) -> Option<&'a SetName> {
-    if let [only] = permitted {
-        return Some(only);
-    }
-
-    let is_granted_literally = |set: &&SetName| {
+    vaylix_rules::flag_sets::default_set(permitted, |set| {
         let has = |permission| identity.rights().allow_prefix_literally(permission, set.prefix.as_bytes());
         has(needed) || has(Permission::Read)
-    };
-    match Vec::from_iter(permitted.iter().filter(is_granted_literally))[..] {
-        [only] => Some(only),
-        _ => None,
-    }
+    })
 }
 
 /// Finds a set by name. No error repeats the name: in a mistyped selector, the name may be a token.

@@ -121,21 +121,9 @@ pub(crate) fn bootstrap(
     Ok(edits)
 }
 
-/// Longest name of a new user or role, in bytes.
-const NAME_BYTES_MAX: usize = 256;
-
 /// Checks the name of a new user or role: it must be readable in logs and lists. Existing names are not checked.
 pub(crate) fn check_name(name: &str) -> Result<(), ErrorReply> {
-    if name.is_empty()
-        || name.len() > NAME_BYTES_MAX
-        || name.contains(char::is_control)
-        || name.trim() != name
-    {
-        return Err(errors::membership(format_args!(
-            "a name must be 1 to {NAME_BYTES_MAX} bytes long, with no control characters and no leading \
-             or trailing whitespace"
-        )));
-    }
+    vaylix_rules::limits::check_name(name).map_err(errors::membership)?;
     if api_token::redact_api_tokens(name) != name {
         return Err(errors::membership(
             "a name must not contain an API token, because names appear in listings and backups",

@@ -17,7 +17,7 @@ use crate::key::Key;
 pub const MAINTENANCE_RECORD: &str = "access/maintenance";
 
 /// The user of clients that do not log in. No access rule ends its leases.
-pub const ANONYMOUS: &str = "anonymous";
+pub const ANONYMOUS: &str = vaylix_rules::limits::RESERVED_USER;
 
 /// What the history of a managed prefix says about a lock that was kept.
 const HISTORY_MESSAGE: &str = "held during a recovery";

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use vaylix_rules::limits::check_conditions;
 
 /// The member `identity`. It has no client secrets.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,28 +128,23 @@ pub enum Target {
     Role(String),
 }
 
-/// The conditions of one rule, and the bytes of all their claims and values.
-const CONDITIONS_MAX: usize = 16;
-const CONDITION_BYTES_MAX: usize = 2048;
-
 impl Rule {
     /// Checks that the conditions restrict the tokens, and are within their limits.
     ///
     /// # Errors
     /// What is wrong with them.
     pub fn check(&self) -> Result<(), String> {
-        let bytes: usize = self.conditions.iter().map(|(claim, value)| claim.len() + value.len()).sum();
-        if !(1..=CONDITIONS_MAX).contains(&self.conditions.len()) || bytes > CONDITION_BYTES_MAX {
-            return Err(format!(
-                "a trust rule needs 1 to {CONDITIONS_MAX} conditions of at most {CONDITION_BYTES_MAX} bytes in total"
-            ));
+        check_conditions(self.conditions.iter().map(|(claim, value)| (&**claim, &**value)))
+    }
+
+    /// Gives a new rule the latest reset of the existing rules with its issuer and target. An edit replaces a rule
+    /// with a new one, which would otherwise accept a stolen token again.
+    pub fn inherit_reset<'a>(&mut self, existing: impl Iterator<Item = &'a Self>) {
+        for other in existing {
+            if other.issuer == self.issuer && other.target == self.target {
+                self.reset_at_ms = self.reset_at_ms.max(other.reset_at_ms);
+            }
         }
-        let is_open =
-            |(claim, value): &(String, String)| claim.is_empty() || value.is_empty() || value == "*";
-        if self.conditions.iter().any(is_open) {
-            return Err("each condition needs a claim and a value, and `*` must follow a prefix".to_owned());
-        }
-        Ok(())
     }
 }
 

@@ -105,6 +105,9 @@ pub fn pattern_warning(pattern: &str) -> Option<String> {
 #[must_use]
 pub fn grant_warning(permission: &str, pattern: &str) -> Option<String> {
     match Permission::parse(permission)? {
+        permission if permission.is_about_keys() && pattern.starts_with('!') => Some(format!(
+            "{pattern} excludes nothing: it matches keys that begin with !, and a grant can only allow"
+        )),
         permission if permission.is_about_keys() => pattern_warning(pattern),
         _ if pattern == "*" => None,
         permission => Some(format!(
@@ -176,6 +179,7 @@ mod tests {
     #[test]
     fn a_grant_that_misses_its_keys_has_a_warning() {
         assert!(grant_warning("read", "config/").unwrap().contains("use config/*"));
+        assert!(grant_warning("read", "!config/*").unwrap().contains("excludes nothing"));
         assert!(grant_warning("backup", "config/*").unwrap().contains("allows nothing"));
         for (permission, pattern) in [("read", "config/*"), ("write", "config/city"), ("backup", "*")] {
             assert_eq!(grant_warning(permission, pattern), None);

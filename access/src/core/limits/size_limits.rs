@@ -1,6 +1,5 @@
 //! Size limits on the arguments of a command. They are checked before anything else is known about it.
 
-use vaylix_engine::glob::{GAPPED_CHARS_MAX, Pattern};
 use vaylix_engine::key::Shown;
 use vaylix_proto::jwt::{BYTES_MAX as JWT_BYTES_MAX, is_jwt};
 use vaylix_proto::{Command, Dump, ErrorReply, Operand};
@@ -96,12 +95,7 @@ pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) 
 /// Refuses a pattern that is too long, or whose match would not take linear time.
 pub(crate) fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorReply> {
     within(pattern.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
-    if Pattern::new(pattern).is_linear() {
-        return Ok(());
-    }
-    Err(errors::quota_exceeded(format_args!(
-        "a pattern segment between two `*` that contains `?` can have at most {GAPPED_CHARS_MAX} characters"
-    )))
+    vaylix_rules::limits::check_pattern(pattern).map_err(errors::quota_exceeded)
 }
 
 fn within(len: usize, max: usize, unit: &str, setting: &str) -> Result<(), ErrorReply> {

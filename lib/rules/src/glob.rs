@@ -4,6 +4,8 @@
 //! proportion to the lengths of key and pattern, if the pattern [is linear](Pattern::is_linear). Old log
 //! entries can hold other patterns, which take the product of both lengths.
 
+use std::str::Chars;
+
 use arrayvec::ArrayVec;
 
 /// The most characters between two stars that can have `?` among them and still be found in linear time. A
@@ -105,6 +107,61 @@ impl<'a> Pattern<'a> {
         };
         tail_start.is_some_and(|at| strip_part(&key[at..], tail) == Some(""))
     }
+
+    /// Whether the pattern matches every key with this prefix: it matches the prefix, and its final `*` takes the
+    /// rest. For a prefix without `*` and `?`, this is [`covers`](Self::covers) for the pattern `PREFIX*`.
+    #[must_use]
+    pub fn covers_prefix(self, prefix: &[u8]) -> bool {
+        // A prefix of the etcd API can end inside a character. Each of those bytes would satisfy a `?`, although a key
+        // can complete them to a single character. So only the first of them counts.
+        let unfinished_len = prefix.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        let certain = &prefix[..prefix.len() - unfinished_len.saturating_sub(1)];
+
+        self.0.ends_with('*') && self.matches_bytes(certain)
+    }
+
+    /// Whether the pattern provably matches every key that `requested` matches.
+    ///
+    /// This pattern is matched against the *text* of the requested one, where a requested `*` can be taken only by
+    /// a `*`, and a requested `?` only by a `?` or `*`. Whatever the requested wildcards stand for, the wildcards that
+    /// took them can then take it too, so a "yes" is always right. Some true inclusions (`*?` in `?*`) are not seen
+    /// and count as "no".
+    ///
+    /// Time is bounded by the product of the lengths, both bounded by the key limit; nothing is allocated.
+    #[must_use]
+    pub fn covers(self, requested: &str) -> bool {
+        let (mut grant, mut request) = (self.0.chars(), requested.chars());
+        // The position after the last granted star, and the text that it has not consumed yet.
+        let mut star: Option<(Chars<'_>, Chars<'_>)> = None;
+        loop {
+            let (mut grant_rest, mut request_rest) = (grant.clone(), request.clone());
+            match (grant_rest.next(), request_rest.next()) {
+                (None, None) => return true,
+                (Some('*'), _) => {
+                    star = Some((grant_rest.clone(), request.clone()));
+                    grant = grant_rest;
+                }
+                (Some(allowed), Some(asked)) if asked != '*' && (allowed == '?' || allowed == asked) => {
+                    (grant, request) = (grant_rest, request_rest);
+                }
+                _ => {
+                    let Some((behind, left)) = &mut star else { return false };
+                    if left.next().is_none() {
+                        return false;
+                    }
+                    (grant, request) = (behind.clone(), left.clone());
+                }
+            }
+        }
+    }
+
+    /// False only if no key matches both patterns.
+    #[must_use]
+    pub fn may_overlap(self, other: &str) -> bool {
+        let one = self.literal_prefix();
+        let other = Pattern::new(other).literal_prefix();
+        one.starts_with(other) || other.starts_with(one)
+    }
 }
 
 /// The rest of `key` after the prefix `part`, which has no star.
@@ -205,6 +262,12 @@ mod tests {
         }
 
         #[test]
+        fn patterns_with_a_common_match_may_overlap(one in "[aé*?]{0,4}", other in "[aé*?]{0,3}", key in "[aé]{0,3}") {
+            let one = Pattern::new(&one);
+            prop_assert!(!(one.matches(&key) && Pattern::new(&other).matches(&key)) || one.may_overlap(&other));
+        }
+
+        #[test]
         fn every_match_begins_with_the_literal_prefix(pattern in "[ab?*]{0,6}", key in "[ab]{0,6}") {
             let pattern = Pattern::new(&pattern);
             prop_assert!(!pattern.matches(&key) || key.starts_with(pattern.literal_prefix()));
@@ -253,6 +316,90 @@ mod tests {
             let plain = matches_by_definition(&chars(&pattern), &chars(&key));
             assert_eq!(Pattern::new(&pattern).matches(&key), plain, "{pattern}");
         }
+    }
+
+    #[test]
+    fn coverage_that_can_be_proven() {
+        for (granted, requested) in [
+            ("*", ""),
+            ("*", "*"),
+            ("*", "?x*"),
+            ("app:*", "app:*"),
+            ("app:*", "app:1*"),
+            ("app:*", "app:"),
+            ("app:*", "app:?"),
+            ("a*c*e", "a*c*e"),
+            ("a*c*e", "abcde"),
+            ("a*c*e", "a?c?e*e"),
+            ("ab*ba", "abba"),
+            ("?", "?"),
+            ("?", "x"),
+            ("?*", "??"),
+            ("**", "*"),
+            ("", ""),
+            ("*é", "?é"),
+        ] {
+            assert!(Pattern::new(granted).covers(requested), "{granted:?} covers {requested:?}");
+        }
+    }
+
+    #[test]
+    fn coverage_that_does_not_hold() {
+        for (granted, requested) in [
+            ("app:*", "*"),
+            ("app:*", "a*"),
+            ("app:*", "?pp:*"),
+            ("app:*", "app"),
+            ("ab*ba", "aba"),
+            ("a*c*e", "a*e"),
+            ("?", "*"),
+            ("?", ""),
+            ("?", "??"),
+            ("x", "?"),
+            ("", "*"),
+            ("", "a"),
+            ("a", ""),
+            ("?*", "*"),
+        ] {
+            assert!(!Pattern::new(granted).covers(requested), "{granted:?} does not cover {requested:?}");
+        }
+    }
+
+    /// Over a small alphabet, every "yes" is checked against the matcher on every short key.
+    #[test]
+    fn covered_patterns_never_match_more() {
+        fn texts(alphabet: &[char], len_max: usize) -> Vec<String> {
+            let mut all = vec![String::new()];
+            let mut last = all.clone();
+            for _ in 0..len_max {
+                last = last
+                    .iter()
+                    .flat_map(|text| alphabet.iter().map(move |letter| format!("{text}{letter}")))
+                    .collect();
+                all.extend(last.iter().cloned());
+            }
+            all
+        }
+        let patterns = texts(&['a', 'b', '*', '?'], 3);
+        let keys = texts(&['a', 'b', '*', '?'], 4);
+        let mut proven = 0;
+        for granted in &patterns {
+            let granted_pattern = Pattern::new(granted);
+            for requested in patterns.iter().filter(|requested| Pattern::new(granted).covers(requested)) {
+                proven += 1;
+                let requested_pattern = Pattern::new(requested);
+                for key in keys.iter().filter(|key| requested_pattern.matches(key)) {
+                    assert!(granted_pattern.matches(key), "{granted} covers {requested} but not {key}");
+                }
+            }
+        }
+        assert!(proven > 500, "{proven}");
+    }
+
+    #[test]
+    fn each_byte_that_is_not_text_is_one_character() {
+        assert!(Pattern::new("a??").matches_bytes(b"a\xe2\x82"));
+        assert!(!Pattern::new("a?").matches_bytes(b"a\xe2\x82"));
     }
 
     #[test]
