@@ -5,6 +5,7 @@ use std::path::Path;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::dump::identity::{Issuer, KeySource, Login, Rule, Target};
 use vaylix_proto::{ErrorReply, OperationKind, Reply, Text};
+use vaylix_rules::limits::RULES_MAX;
 
 use super::provider::{self, URL_BYTES_MAX};
 use super::rotation::FetchStatus;
@@ -16,7 +17,6 @@ use crate::users::change::{PolicyUpdate, check_name};
 use crate::users::credentials::change_rules;
 
 const ISSUERS_MAX: usize = 32;
-const RULES_MAX: usize = 4096;
 const RULE_ID_BYTES: usize = 6;
 const CA_BYTES_MAX: usize = 64 * 1024;
 /// The audience, client id, client secret, scopes and name claim together.
@@ -266,6 +266,7 @@ pub(super) fn put_rule(policy: &mut Policy, id: &str, mut rule: Rule) -> Result<
     let after_others_ms =
         policy.trust_rules.values().map(|other| other.created_at_ms.saturating_add(1)).max();
     rule.created_at_ms = rule.created_at_ms.max(after_others_ms.unwrap_or(0));
+    rule.inherit_reset(policy.trust_rules.values());
     match policy.trust_rules.insert(id.into(), rule.clone()) {
         Some(_) => Err(errors::contended()),
         None => Ok((id.to_owned(), rule)),

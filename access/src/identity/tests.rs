@@ -195,6 +195,29 @@ fn a_login_ends_with_its_rule_key_audience_or_user() {
 }
 
 #[test]
+fn a_new_rule_inherits_the_latest_reset_of_its_issuer_and_target() {
+    let signer = Signer::new();
+    let mut policy = policy_for(&signer, ("sub", "p*"));
+    let shop = || Target::User("shop".into());
+    trust(&mut policy, "older", "k8s", ("sub", "other"), shop());
+    let now = now_ms() / 1000;
+    policy.trust_rules.get_mut("older").unwrap().reset_at_ms = (now - 100) * 1000;
+    policy.trust_rules.get_mut("r1").unwrap().reset_at_ms = (now - 10) * 1000;
+
+    trust(&mut policy, "narrow", "k8s", ("sub", "pod"), shop());
+    policy.trust_rules.remove("r1");
+    assert_eq!(verdict(&policy, &signer.token(&json!({ "iat": now - 20 })), None), "no_rule");
+    assert_eq!(verdict(&policy, &signer.token(&json!({})), None), "shop");
+
+    put_issuer(&mut policy, &"ci".into(), &Signer::new().issuer("db")).unwrap();
+    trust(&mut policy, "other-issuer", "ci", ("sub", "pod"), shop());
+    trust(&mut policy, "other-user", "k8s", ("sub", "pod"), Target::User("billing".into()));
+    for id in ["other-issuer", "other-user"] {
+        assert_eq!(policy.trust_rules.get(id).unwrap().reset_at_ms, 0, "{id}");
+    }
+}
+
+#[test]
 fn unusable_keys_are_skipped_and_a_set_needs_one_usable_key() {
     let usable = Signer::new().jwk();
     let rsa = |bytes: usize| json!({ "kty": "RSA", "n": BASE64.encode(vec![0xff; bytes]), "e": "AQAB" });

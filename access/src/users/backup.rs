@@ -201,9 +201,10 @@ impl PolicyUpdate<'_> {
         for (id, rule) in rules {
             let mut rule = rule.clone();
             // A stolen token stays refused.
-            rule.reset_at_ms = rule
-                .reset_at_ms
-                .max(before.trust_rules.get(id.as_str()).map_or(0, |present| present.reset_at_ms));
+            match before.trust_rules.get(id.as_str()) {
+                Some(present) => rule.reset_at_ms = rule.reset_at_ms.max(present.reset_at_ms),
+                None => rule.inherit_reset(before.trust_rules.values()),
+            }
             next.trust_rules.insert(id.as_str().into(), rule);
         }
         next.trust_rules.retain(|id, rule| match &rule.target {
