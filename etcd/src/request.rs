@@ -158,14 +158,24 @@ impl Origin {
         Ok(self.request(client, Some(Arc::clone(certificate))))
     }
 
-    /// Tells the operator, once, how a program without a password setting can log in. Its own error does not.
+    /// Tells the operator why a certificate was ignored or, once, how a program without a password setting can log
+    /// in. The client's own error says neither.
     pub(crate) fn warn_of_missing_credentials(&self) {
+        if let Some(certificate) = &self.connection.certificate {
+            if let Some(problem) = certificate.take_problem() {
+                tracing::warn!(
+                    target: "etcd.auth", peer = %self.client.peer.ip(),
+                    "refused an etcd client that sent no token, and a certificate that cannot log in: {problem}"
+                );
+            }
+            return;
+        }
         self.shared.credentials_warning.call_once(|| {
             tracing::warn!(
                 target: "etcd.auth", peer = %self.client.peer.ip(),
                 "refused an etcd client that sent no credentials; if it has no password setting, give it a client \
-                 certificate and set --tls-client-ca and --admin-cert-user (see \"Programs without a password \
-                 setting\" in docs/etcd.md); this is logged only once"
+                 certificate and set --etcd-client-ca (see \"Programs without a password setting\" in \
+                 docs/etcd.md); this is logged only once"
             );
         });
     }

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use tokio::runtime::Handle;
-use tracing::info;
+use tracing::{info, warn};
 use vaylix_access::{Access, TokenKey};
 use vaylix_etcd::{KEY_BYTES_DEFAULT, Settings, VALUE_BYTES_DEFAULT, connections_within};
 use vaylix_http::Socket;
@@ -65,7 +65,12 @@ impl Bound {
     ) {
         let connections_max = connections_within(open_files::limit());
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let Some(socket) = self.0 else { return access.etcd.announce_url(None) };
+        let Some(socket) = self.0 else {
+            if options.etcd_client_ca.is_some() {
+                warn!("--etcd-client-ca has no effect without --etcd-port");
+            }
+            return access.etcd.announce_url(None);
+        };
         let addresses = match &options.etcd_advertise_addr {
             Some(given) => [Some(given.clone()), Some(given.clone())],
             None => listed_addresses(socket.local_addr(), advertised),
@@ -75,6 +80,7 @@ impl Bound {
         access.etcd.announce_url(announced);
         let branch_len_max = options.etcd_max_txn_ops;
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
+        let tls = tls.map(SharedTlsConfig::for_etcd);
         let user_rule = options.admin_cert_user.map(Into::into);
         listeners.start(&Handle::current(), "the etcd API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max, branch_len_max };

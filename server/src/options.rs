@@ -188,6 +188,12 @@ pub(crate) struct Options {
     #[arg(long, help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_advertise_addr: Option<String>,
 
+    /// PEM file with the CA certificates whose client certificates can log in to the etcd API. The common name
+    /// is the user name, and can be the administrator's. Clients without a certificate use a password, and
+    /// other listeners do not trust these CAs. Requires TLS.
+    #[arg(long, value_name = "FILE", help_heading = ETCD, value_parser = path())]
+    pub(crate) etcd_client_ca: Option<PathBuf>,
+
     /// Maximum number of comparisons in an etcd transaction, and of operations in each of its branches.
     #[arg(long, default_value_t = BRANCH_LEN_DEFAULT, help_heading = ETCD,
           value_parser = between::<usize>(Count, 1, BRANCH_LEN_MAX as u64))]

@@ -45,6 +45,9 @@ pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
             "--tls-cert, --tls-key and --tls-client-ca need --ssl"
         }
         (false, None | Some(false)) if options.tls_ca.is_some() => "--tls-ca needs --ssl",
+        (false, None | Some(false)) if options.etcd_client_ca.is_some() => {
+            "--etcd-client-ca needs --tls-auto or --ssl"
+        }
         _ if options.admin_cert_user.is_some() && options.tls_client_ca.is_none() => {
             "--admin-cert-user needs --tls-client-ca"
         }
@@ -73,8 +76,13 @@ pub(crate) fn source(
         }
         _ => return Ok(None),
     };
-    let client_ca = options.tls_client_ca.clone();
-    Ok(Some(Source { identity, client_ca, host: host_of(advertised), has_peers: cluster.is_some() }))
+    Ok(Some(Source {
+        identity,
+        client_ca: options.tls_client_ca.clone(),
+        etcd_client_ca: options.etcd_client_ca.clone(),
+        host: host_of(advertised),
+        has_peers: cluster.is_some(),
+    }))
 }
 
 /// The issuer of certificates with these names, for the nodes that have this secret.
@@ -179,6 +187,7 @@ mod tests {
             ("--tls-auto --replication-password x", "guess the password"),
             ("--tls-name db", "needs --tls-auto"),
             ("--tls-ca a", "needs --ssl"),
+            ("--etcd-port 2379 --etcd-client-ca a", "needs --tls-auto or --ssl"),
         ] {
             let options = parse(&arguments.split(' ').collect::<Vec<_>>()).unwrap().options;
             let error = check(&options).unwrap_err().to_string();

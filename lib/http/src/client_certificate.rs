@@ -17,21 +17,25 @@ use crate::service::Client;
 
 const LAPSED: &str =
     "client authentication is required: the client certificate has expired or its CA is no longer trusted";
+const NAMELESS: &str = "the client certificate does not name exactly one user";
 
-/// A client's certificate, which was verified in the handshake.
+/// A client's certificate. The handshake has shown that the client has its key.
 #[derive(Debug)]
 pub struct ClientCertificate {
     /// The certificate chain, the client's own certificate first.
     chain: Vec<CertificateDer<'static>>,
     /// The current certificate authorities.
     current: SharedTlsConfig,
-    /// The user that it names by the current rule.
+    rule: Option<UserRule>,
+    /// The user that it named when the connection was opened. None if it was not trusted.
     pub user: Option<String>,
+    /// Why it names no user, until that has been logged.
+    problem: Mutex<Option<String>>,
     /// Its SHA-256, for the audit log.
     fingerprint: String,
     /// Whether the login of this connection has been audited.
     is_login_audited: AtomicBool,
-    /// When the chain was last found valid, and how long that is taken for granted.
+    /// When `user` was last confirmed, and how long that is taken for granted.
     verified_at: Mutex<Instant>,
     age_max: Duration,
     /// Its connection.
@@ -39,7 +43,7 @@ pub struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// The certificate of a new connection, if it has one and `rule` lets certificates name users.
+    /// The certificate of a new connection, if it has one and certificates can name users on this listener.
     /// Verifying a chain takes longer than a small request, so a valid one passes unseen for `age_max`.
     #[must_use]
     pub fn of(
@@ -49,10 +53,20 @@ impl ClientCertificate {
         age_max: Duration,
     ) -> Option<Self> {
         let leaf = client.certificates.first()?;
-        let user = rule?.user_of(leaf);
-        let may_name_user = tls?.borrow().may_name_user(client.certificates);
+        let config = tls?.borrow();
+        if !config.names_users(rule) {
+            return None;
+        }
+
+        let (user, problem) = match config.user_of(client.certificates, rule) {
+            Ok(Some(user)) => (Some(user), None),
+            Ok(None) => (None, Some(NAMELESS.to_owned())),
+            Err(problem) => (None, Some(problem)),
+        };
         Some(Self {
-            user: if may_name_user { user } else { None },
+            rule,
+            user,
+            problem: Mutex::new(problem),
             fingerprint: vaylix_tls::fingerprint(leaf),
             chain: client.certificates.iter().map(|certificate| certificate.clone().into_owned()).collect(),
             current: tls?.clone(),
@@ -72,7 +86,10 @@ impl ClientCertificate {
         &'a self,
         log_in: impl FnOnce((&'a str, &'a str), bool) -> F,
     ) -> Result<Option<T>, ErrorReply> {
-        let Some(user) = &self.user else { return Ok(None) };
+        let Some(user) = &self.user else {
+            self.close_if_trusted_now();
+            return Ok(None);
+        };
         self.check()?;
         let is_new = !self.is_login_audited.load(Ordering::Acquire);
         let client = log_in((user, &self.fingerprint), is_new).await?;
@@ -90,12 +107,30 @@ impl ClientCertificate {
         if verified_at.elapsed() < self.age_max {
             return Ok(());
         }
-        if self.current.borrow().verifies(&self.chain) {
+        if self.current.borrow().user_of(&self.chain, self.rule).is_ok_and(|user| user == self.user) {
             *verified_at = Instant::now();
             return Ok(());
         }
         self.place.activity().lapse();
         Err(ErrorReply::new(Code::AuthenticationRequired, LAPSED))
+    }
+
+    /// Its CA may have been added since the handshake. The client then needs a new connection to log in.
+    fn close_if_trusted_now(&self) {
+        let mut verified_at = self.verified_at.lock();
+        if verified_at.elapsed() < self.age_max {
+            return;
+        }
+        *verified_at = Instant::now();
+        if matches!(self.current.borrow().user_of(&self.chain, self.rule), Ok(Some(_))) {
+            self.place.activity().evict();
+        }
+    }
+
+    /// Why it names no user. Only the first call returns the reason, so that it is logged once per connection.
+    #[must_use]
+    pub fn take_problem(&self) -> Option<String> {
+        self.problem.lock().take()
     }
 
     /// Whether this is the refusal of [`check`](Self::check). A new connection may succeed.

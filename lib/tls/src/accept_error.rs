@@ -4,15 +4,18 @@ use std::io;
 
 use rustls::CertificateError;
 
-/// Describes the error of an incoming handshake. rustls reports some unusable client certificates only by an
-/// internal name.
+/// Describes the error of an incoming handshake.
 #[must_use]
 pub fn accept_error(error: &io::Error) -> String {
+    crate::library_error(error).map_or_else(|| error.to_string(), describe)
+}
+
+/// rustls reports some unusable client certificates only by an internal name.
+pub(crate) fn describe(error: &rustls::Error) -> String {
     let text = error.to_string();
-    let Some(rustls::Error::InvalidCertificate(CertificateError::Other(_))) = crate::library_error(error)
-    else {
+    if !matches!(error, rustls::Error::InvalidCertificate(CertificateError::Other(_))) {
         return text;
-    };
+    }
 
     let problem = if text.contains("UnsupportedCertVersion") {
         "uses the obsolete X.509 version 1: reissue it with an extension such as extendedKeyUsage=clientAuth \

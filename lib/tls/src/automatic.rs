@@ -241,9 +241,15 @@ mod tests {
 
     fn node(keys: &[[u8; 32]]) -> TlsConfig {
         let identity = Identity::Automatic(automatic(keys));
-        Source { identity, client_ca: None, host: Some("db-1".to_owned()), has_peers: true }
-            .load(NOW_MS)
-            .unwrap()
+        Source {
+            identity,
+            client_ca: None,
+            etcd_client_ca: None,
+            host: Some("db-1".to_owned()),
+            has_peers: true,
+        }
+        .load(NOW_MS)
+        .unwrap()
     }
 
     #[test]

@@ -14,11 +14,14 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use vaylix_client::protocol::certificates::{self, FileError};
 
-use crate::certificate::{CertInfo, Certificate};
+use crate::accept_error::describe;
+use crate::certificate::{CertInfo, Certificate, not_after_ms};
 use crate::error::Error;
+use crate::optional_certificate::OptionalCertificate;
 use crate::peers_view;
 use crate::pem_files::Pair;
 use crate::source::{Contents, Digest, Identity, Source};
+use crate::user::{UserRule, etcd_user_of};
 
 /// The ALPN names of HTTP/2 and HTTP/1.1, the preferred one first.
 const HTTP_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -27,6 +30,7 @@ const HTTP_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 ///
 /// TLS 1.2 and 1.3. With client authorities every client must present a certificate that one of them has issued, in
 /// every handshake: sessions are not resumed then, so that removing an authority takes effect at once.
+#[derive(Clone)]
 pub struct TlsConfig {
     server: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
@@ -35,8 +39,12 @@ pub struct TlsConfig {
     authorities: Option<Arc<RootCertStore>>,
     /// Verifies the certificates of clients and nodes, when they must have one.
     pub(crate) verifier: Option<Arc<dyn ClientCertVerifier>>,
-    /// Verifies those of clients alone, where nodes have authorities of their own.
+    /// Verifies those of clients alone. The nodes' own authorities name no users.
     user_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// Verifies those of etcd clients. Set only in the configuration of the etcd listener.
+    etcd_verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// The configuration of the etcd listener, if etcd clients have authorities of their own.
+    pub(crate) for_etcd: Option<Arc<Self>>,
     certificate: Certificate,
     first_to_expire: Option<Certificate>,
     is_automatic: bool,
@@ -83,24 +91,36 @@ impl TlsConfig {
             (Some(path), Some(bytes)) => Some(Arc::new(authorities(path, bytes, now_ms, &mut found)?)),
             _ => None,
         };
-        let (verifier, user_verifier) = match (&of_clients, &of_nodes) {
-            (Some(of_clients), Some(of_nodes)) => {
-                let both = RootCertStore { roots: [&of_clients.roots[..], &of_nodes.roots[..]].concat() };
-                (Some(verifier(&Arc::new(both))?), Some(verifier(of_clients)?))
-            }
-            (Some(of_clients), None) => (Some(verifier(of_clients)?), None),
-            (None, _) => (None, None),
+        let of_etcd_clients = match (&source.etcd_client_ca, &contents.etcd_client_ca) {
+            (Some(path), Some(bytes)) => etcd_authorities(path, bytes, now_ms, &mut found)?,
+            _ => None,
         };
-        let server = Arc::new(server_config(&pair, verifier.as_ref())?);
-        let mut http = server_config(&pair, verifier.as_ref())?;
-        http.alpn_protocols = HTTP_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
+
+        let user_verifier = of_clients.as_deref().map(|of_clients| verifier([of_clients])).transpose()?;
+        // Empty unless every client needs a certificate.
+        let admitted: Vec<_> = match &of_clients {
+            Some(of_clients) => of_nodes.iter().chain([of_clients]).map(Arc::as_ref).collect(),
+            None => Vec::new(),
+        };
+        let etcd_verifiers = match &of_etcd_clients {
+            Some(own) if admitted.is_empty() => {
+                let of_users = verifier([own])?;
+                Some((Arc::new(OptionalCertificate(Arc::clone(&of_users))) as _, of_users))
+            }
+            Some(own) => Some((verifier(admitted.iter().copied().chain([own]))?, verifier([own])?)),
+            None => None,
+        };
+        let verifier = if admitted.is_empty() { None } else { Some(verifier(admitted)?) };
+
         let mut config = Self {
-            server,
-            http: Arc::new(http),
+            server: Arc::new(server_config(&pair, verifier.as_ref())?),
+            http: http_config(&pair, verifier.as_ref())?,
             pair,
             authorities: of_nodes.or(of_clients),
             verifier,
             user_verifier,
+            etcd_verifier: None,
+            for_etcd: None,
             certificate: leaf.certificate,
             first_to_expire: peers_view::first_to_expire(&found.authorities),
             is_automatic: matches!(source.identity, Identity::Automatic(_)),
@@ -109,6 +129,10 @@ impl TlsConfig {
             digest: contents.digest(),
         };
         config.doubts = config.find_doubts(source, now_ms);
+        if let Some((of_handshakes, of_users)) = etcd_verifiers {
+            let http = http_config(&config.pair, Some(&of_handshakes))?;
+            config.for_etcd = Some(Arc::new(Self { http, etcd_verifier: Some(of_users), ..config.clone() }));
+        }
         Ok(config)
     }
 
@@ -135,19 +159,45 @@ impl TlsConfig {
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.pair)))))
     }
 
-    /// Whether a client with this certificate chain, its own certificate first, would be accepted now: a client
-    /// authority in force has issued it, and none of the certificates has expired.
+    /// Whether any certificate can name a user. `rule` applies to the certificates of the client authorities.
     #[must_use]
-    pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let verifier = self.user_verifier.as_ref().or(self.verifier.as_ref());
-        let (Some(verifier), [own, others @ ..]) = (verifier, chain) else { return false };
-        verifier.verify_client_cert(own, others, UnixTime::now()).is_ok()
+    pub fn names_users(&self, rule: Option<UserRule>) -> bool {
+        rule.is_some() || self.etcd_verifier.is_some()
     }
 
-    /// Whether a chain that has passed the handshake may stand for a user. One of the nodes' own authorities may not.
+    /// Verifies a certificate chain as of now, and returns the user that its first certificate names, if any.
+    ///
+    /// A certificate that the client authorities and those of etcd clients both trust names its user by `rule`
+    /// first, so that adding the latter changes nobody's user.
+    ///
+    /// # Errors
+    /// Why no authority of users vouches for the chain.
+    pub fn user_of(
+        &self,
+        chain: &[CertificateDer<'_>],
+        rule: Option<UserRule>,
+    ) -> Result<Option<String>, String> {
+        let by_rule = self
+            .user_verifier
+            .as_deref()
+            .zip(rule)
+            .map(|(verifier, rule)| verify(verifier, chain).map(|leaf| rule.user_of(leaf)));
+        let verdict = match (by_rule, self.etcd_verifier.as_deref()) {
+            (Some(Ok(Some(user))), _) => Ok(Some(user)),
+            (_, Some(verifier)) => verify(verifier, chain).map(etcd_user_of),
+            (Some(verdict), None) => verdict,
+            (None, None) => Err(rustls::CertificateError::UnknownIssuer.into()),
+        };
+        verdict.map_err(|error| describe(&error))
+    }
+
+    /// The last second, in Unix milliseconds, for a connection whose client has presented this chain. None if the
+    /// client has presented no certificate, or an optional one that is not trusted.
     #[must_use]
-    pub fn may_name_user(&self, chain: &[CertificateDer<'_>]) -> bool {
-        self.user_verifier.is_none() || self.verifies(chain)
+    pub fn connection_end_ms(&self, chain: &[CertificateDer<'_>]) -> Option<u64> {
+        let is_ignored = self.verifier.is_none()
+            && self.etcd_verifier.as_deref().is_none_or(|verifier| verify(verifier, chain).is_err());
+        if is_ignored { None } else { not_after_ms(chain.first()?) }
     }
 
     /// The configured authorities that peers are verified against.
@@ -222,9 +272,32 @@ pub(crate) fn trusting(
     Ok(builder.map_err(Error::refused)?.with_root_certificates(trusted))
 }
 
-fn verifier(authorities: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), provider());
+/// Requires a certificate from one of these authorities.
+fn verifier<'a>(
+    stores: impl IntoIterator<Item = &'a RootCertStore>,
+) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let roots = stores.into_iter().flat_map(|store| store.roots.iter().cloned()).collect();
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(RootCertStore { roots }), provider());
     builder.build().map_err(Error::refused)
+}
+
+/// Returns the client's own certificate, if its chain is valid now.
+fn verify<'a>(
+    verifier: &dyn ClientCertVerifier,
+    chain: &'a [CertificateDer<'_>],
+) -> Result<&'a [u8], rustls::Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    verifier.verify_client_cert(leaf, intermediates, UnixTime::now())?;
+    Ok(leaf)
+}
+
+fn http_config(
+    pair: &Arc<CertifiedKey>,
+    verifier: Option<&Arc<dyn ClientCertVerifier>>,
+) -> Result<Arc<ServerConfig>, Error> {
+    let mut config = server_config(pair, verifier)?;
+    config.alpn_protocols = HTTP_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
+    Ok(Arc::new(config))
 }
 
 fn server_config(
@@ -248,6 +321,23 @@ struct Findings {
     warnings: Vec<String>,
     /// Those that are in use.
     authorities: Vec<Certificate>,
+}
+
+/// The authorities of etcd clients; none if all of them have expired. That must not keep the node from starting or from
+/// renewing its own certificate, because the other clients do not depend on them.
+fn etcd_authorities(
+    path: &Path,
+    bytes: &[u8],
+    now_ms: u64,
+    found: &mut Findings,
+) -> Result<Option<RootCertStore>, Error> {
+    match authorities(path, bytes, now_ms, found) {
+        Err(error @ Error::NoValidAuthority { .. }) => {
+            found.warnings.push(error.to_string());
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 /// The authorities of a bundle that are valid now. The TLS library does not check their dates.

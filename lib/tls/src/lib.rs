@@ -7,10 +7,12 @@
 //! | `pem_files` | the certificates and the key in them, and their order |
 //! | `certificate` | subject, validity and purposes of a certificate |
 //! | `config` | the checked files, for accepting and opening connections |
+//! | `optional_certificate` | asks etcd clients for a certificate without requiring one |
 //! | `peers_view` | whether clients and peers will accept the certificate |
 //! | `file_watch` | when changed files are worth an attempt |
 //! | `expiry` | warnings that a certificate expires |
 //! | `reloader` | reloads the files |
+//! | `shared` | the current configuration, as a listener sees it |
 //! | `client` | the files of a client that runs for a short time |
 //! | `named_authorities` | a client of Kubernetes or of an identity provider |
 //! | `user` | which user the certificate of a client stands for |
@@ -42,9 +44,11 @@ mod error;
 mod expiry;
 mod file_watch;
 mod named_authorities;
+mod optional_certificate;
 mod peers_view;
 mod pem_files;
 mod reloader;
+mod shared;
 mod source;
 mod user;
 
@@ -55,7 +59,8 @@ pub use client::{ClientFiles, certificates_in, clean_certificates};
 pub use config::TlsConfig;
 pub use error::Error;
 pub use named_authorities::trusting_only;
-pub use reloader::{CertReloader, SharedTlsConfig};
+pub use reloader::CertReloader;
+pub use shared::SharedTlsConfig;
 pub use source::{Identity, Source};
 pub use user::UserRule;
 pub use vaylix_client::protocol::{handshake_error, is_about_client_certificate, library_error};

@@ -14,6 +14,7 @@ use crate::config::TlsConfig;
 use crate::error::Error;
 use crate::expiry::{Expiry, ExpiryWarning};
 use crate::file_watch::{Action, ChangeDetector, CheckResult};
+use crate::shared::SharedTlsConfig;
 use crate::source::Source;
 
 /// How often the files are checked for changes.
@@ -23,9 +24,6 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Receives the configuration that came into force, or the reason why the files were refused.
 type Report = dyn Fn(Result<&TlsConfig, Code>) + Send + Sync;
-
-/// The TLS configuration in force: each new connection takes the current one.
-pub type SharedTlsConfig = watch::Receiver<Arc<TlsConfig>>;
 
 /// Keeps the TLS configuration of a node up to date.
 pub struct CertReloader {
@@ -56,7 +54,7 @@ impl CertReloader {
     /// The configuration in force, now and later.
     #[must_use]
     pub fn current(&self) -> SharedTlsConfig {
-        self.current.subscribe()
+        SharedTlsConfig::new(self.current.subscribe())
     }
 
     /// Reads the files again whenever `reload` is notified, and when they have changed. Valid files come into force,
@@ -88,7 +86,8 @@ impl CertReloader {
                 detector.succeeded(config.digest);
                 log_warnings(&config);
                 let certificate = config.certificate();
-                let event = match config.is_automatic() {
+                let is_renewal = config.is_automatic() && certificate != self.current.borrow().certificate();
+                let event = match is_renewal {
                     true => "certificate renewed: new connections use it",
                     false => "TLS files reloaded: new connections use them",
                 };

@@ -26,6 +26,8 @@ pub struct Source {
     pub identity: Identity,
     /// The authorities that issue the certificates of clients; none: clients need no certificate.
     pub client_ca: Option<PathBuf>,
+    /// The CAs whose certificates name users on the etcd listener, and on no other.
+    pub etcd_client_ca: Option<PathBuf>,
     /// The host to which clients and other nodes are told to connect, if there is one.
     pub host: Option<String>,
     /// Whether other nodes verify the certificate.
@@ -58,6 +60,7 @@ pub(crate) struct Contents {
     pub(crate) key: Vec<u8>,
     pub(crate) node_ca: Option<Vec<u8>>,
     pub(crate) client_ca: Option<Vec<u8>>,
+    pub(crate) etcd_client_ca: Option<Vec<u8>>,
     /// The file of [`SYSTEM_FILE_VARIABLE`], where peers are verified against it. Only its changes matter here.
     system_ca: Option<Vec<u8>>,
 }
@@ -65,7 +68,8 @@ pub(crate) struct Contents {
 impl Contents {
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Sha256::new();
-        let authorities = [&self.node_ca, &self.client_ca, &self.system_ca].into_iter().flatten();
+        let authorities =
+            [&self.node_ca, &self.client_ca, &self.etcd_client_ca, &self.system_ca].into_iter().flatten();
         for part in [&self.cert, &self.key].into_iter().chain(authorities) {
             // With the lengths, bytes that move from one file to another change the digest.
             hash.update((part.len() as u64).to_be_bytes());
@@ -80,7 +84,7 @@ impl Source {
     #[must_use]
     pub fn of_files(cert: PathBuf, key: PathBuf, client_ca: Option<PathBuf>) -> Self {
         let identity = Identity::Files { cert, key, node_ca: None };
-        Self { identity, client_ca, host: None, has_peers: false }
+        Self { identity, client_ca, etcd_client_ca: None, host: None, has_peers: false }
     }
 
     /// Reads it once, and checks it as of `now_ms`. Blocks.
@@ -128,6 +132,7 @@ impl Source {
             }
         };
         contents.client_ca = self.client_ca.as_deref().map(read).transpose()?;
+        contents.etcd_client_ca = self.etcd_client_ca.as_deref().map(read).transpose()?;
         if self.trusts_system() {
             // The check of the certificate reports a file that cannot be read.
             contents.system_ca =

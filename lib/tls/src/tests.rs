@@ -14,6 +14,9 @@ use crate::client::ClientFiles;
 use crate::config::TlsConfig;
 use crate::error::Error;
 use crate::source::{Identity, Source};
+use crate::user::UserRule;
+
+mod etcd_clients;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -428,9 +431,17 @@ fn shake_hands(
     client_config: &Arc<ClientConfig>,
     config: &TlsConfig,
 ) -> (ClientConnection, ServerConnection) {
+    try_handshake(client_config, config.server_config()).unwrap()
+}
+
+/// The same, or the error of the server.
+fn try_handshake(
+    client_config: &Arc<ClientConfig>,
+    config: &ServerConfig,
+) -> Result<(ClientConnection, ServerConnection), rustls::Error> {
     let name = ServerName::try_from("node.example").unwrap();
     let mut client = ClientConnection::new(Arc::clone(client_config), name).unwrap();
-    let mut config = ServerConfig::clone(config.server_config());
+    let mut config = config.clone();
     config.time_provider = Arc::new(FixedClock);
     let mut server = ServerConnection::new(Arc::new(config)).unwrap();
     while client.is_handshaking() || server.is_handshaking() || client.wants_write() || server.wants_write() {
@@ -441,7 +452,7 @@ fn shake_hands(
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             server.read_tls(&mut rest).unwrap();
-            server.process_new_packets().unwrap();
+            server.process_new_packets()?;
         }
         let mut bytes = Vec::new();
         while server.wants_write() {
@@ -453,7 +464,7 @@ fn shake_hands(
             client.process_new_packets().unwrap();
         }
     }
-    (client, server)
+    Ok((client, server))
 }
 
 /// The files of a cluster node called `host`, with the authority of nodes in `node_ca`.
@@ -461,8 +472,13 @@ fn of_member(fixture: &Fixture, host: &str, node_ca: &str, client_ca: Option<&st
     let path = |name: &str| fixture.dir.path().join(name);
     let identity =
         Identity::Files { cert: path("server.pem"), key: path("server.key"), node_ca: Some(path(node_ca)) };
-    let source =
-        Source { identity, client_ca: client_ca.map(path), host: Some(host.to_owned()), has_peers: true };
+    let source = Source {
+        identity,
+        client_ca: client_ca.map(path),
+        etcd_client_ca: None,
+        host: Some(host.to_owned()),
+        has_peers: true,
+    };
     source.load(NOW_MS).unwrap()
 }
 
@@ -494,7 +510,7 @@ fn a_certificate_of_the_authority_of_nodes_stands_for_no_user() {
     let config = of_member(&fixture, "node.example", "ca.pem", Some("users.pem"));
     let names_user = |issuer: &Authority| {
         let issued = params("ann", from, to).signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
-        config.may_name_user(std::slice::from_ref(issued.der()))
+        config.user_of(std::slice::from_ref(issued.der()), Some(UserRule::CommonName)).is_ok()
     };
     assert!(names_user(&of_users) && !names_user(&fixture.authority));
 }

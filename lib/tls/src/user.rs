@@ -48,6 +48,14 @@ impl UserRule {
     }
 }
 
+/// The user that a verified certificate of an etcd client names: its common name, as in etcd, or else its URI.
+/// etcd's gRPC proxy refuses to use a certificate that has a common name.
+pub(crate) fn etcd_user_of(der: &[u8]) -> Option<String> {
+    let has_common_name = !common_names(&Certificate::from_der(der).ok()?)?.is_empty();
+    let rule = if has_common_name { UserRule::CommonName } else { UserRule::Uri };
+    rule.user_of(der)
+}
+
 /// None when one of them cannot be read.
 fn common_names(certificate: &Certificate) -> Option<Vec<String>> {
     let names = certificate.tbs_certificate().subject().iter().filter(|part| part.oid == COMMON_NAME);
@@ -85,6 +93,14 @@ mod tests {
         assert_eq!(UserRule::CommonName.user_of(&all).as_deref(), Some("ann"));
         assert_eq!(UserRule::Uri.user_of(&all).as_deref(), Some("bob"));
         assert_eq!(UserRule::Dns.user_of(&all).as_deref(), Some("cid.example.com"));
+    }
+
+    #[test]
+    fn an_etcd_client_is_named_by_its_uri_only_without_a_common_name() {
+        let user = |common_names| etcd_user_of(&der(common_names, vec![uri("urn:vaylix:user:bob")]));
+        assert_eq!(user(&["ann"]).as_deref(), Some("ann"));
+        assert_eq!(user(&[]).as_deref(), Some("bob"));
+        assert_eq!(user(&[""]), None);
     }
 
     #[test]

@@ -179,7 +179,8 @@ fn problem_of(arguments: &Provision, host: &str) -> Option<String> {
     let (cert, key) = pair(&arguments.dir, host);
     let file = cert.display().to_string();
     let identity = Identity::Files { cert, key, node_ca: Some(authority_file(&arguments.dir)) };
-    let config = match (Source { identity, client_ca: None, host: None, has_peers: true }).load(now_ms()) {
+    let source = Source { identity, client_ca: None, etcd_client_ca: None, host: None, has_peers: true };
+    let config = match source.load(now_ms()) {
         Ok(config) => config,
         Err(error) => return Some(error.to_string()),
     };

@@ -10,6 +10,7 @@ mod coordination;
 mod current_reads;
 mod disks;
 mod etcd;
+mod etcd_certificates;
 mod etcd_monitors;
 mod failover;
 mod false_alarms;

@@ -4,6 +4,9 @@
 //! and `files` with a list of contents in base64url for each setting that names files. It may have `ipv6 = true`, and
 //! `cluster-rejoin-after-damage`. That setting is outside of `settings`, where `join` of 0.14 would copy it into a file that
 //! its server refuses.
+//!
+//! `join` of 0.18 and earlier rejects an invitation with an unknown name in `files` as damaged. Newer kinds of files
+//! are therefore in the table `optional-files`, which those releases ignore.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +21,18 @@ const BEGINNING: &str = "vaylix-invitation-1.";
 const END: &str = ".end";
 
 /// The settings that name shared files, and the names of those files on a node.
-pub(super) const SHARED_FILES: [(&str, &str); 6] = [
+pub(super) const SHARED_FILES: [(&str, &str); 7] = [
     ("password-file", "password"),
     ("cluster-secret-file", "cluster-secret"),
     ("archive-key-file", "archive-key"),
     ("archive-credentials-file", "archive-credentials"),
     ("archive-ca-cert", "archive-ca.pem"),
     ("tls-client-ca", "client-ca.pem"),
+    (ETCD_CA_SETTING, "etcd-client-ca.pem"),
 ];
+
+pub(super) const ETCD_CA_SETTING: &str = "etcd-client-ca";
+const OPTIONAL_FILES: &str = "optional-files";
 
 /// Settings, and the contents of the files that belong to them.
 #[derive(Default, PartialEq)]
@@ -43,11 +50,12 @@ impl Invitation {
         let encoded = |contents: &[Vec<u8>]| {
             contents.iter().map(|bytes| URL_SAFE_NO_PAD.encode(bytes)).collect::<Vec<_>>()
         };
-        let files: Table = self
+        let mut files: Table = self
             .files
             .iter()
             .map(|(setting, contents)| ((*setting).to_owned(), encoded(contents).into()))
             .collect();
+        let optional_files = Table::from_iter(files.remove_entry(ETCD_CA_SETTING));
         let mut settings = self.settings.clone();
         let rejoins = settings.remove_entry(REJOIN_SETTING);
         let mut document = Table::from_iter([
@@ -56,6 +64,9 @@ impl Invitation {
             ("ipv6".to_owned(), self.has_ipv6.into()),
         ]);
         document.extend(rejoins);
+        if !optional_files.is_empty() {
+            document.insert(OPTIONAL_FILES.to_owned(), optional_files.into());
+        }
         format!("{BEGINNING}{}{END}", URL_SAFE_NO_PAD.encode(document.to_string()))
     }
 
@@ -80,8 +91,16 @@ impl Invitation {
         let Value::Table(mut settings) = document.remove("settings")? else { return None };
         settings.extend(document.remove_entry(REJOIN_SETTING));
         let mut files = BTreeMap::new();
-        for (name, contents) in document.get("files")?.as_table()? {
-            let (setting, _) = SHARED_FILES.into_iter().find(|(setting, _)| setting == name)?;
+        let required = document.get("files")?.as_table()?;
+        let optional = document.get(OPTIONAL_FILES).and_then(Value::as_table).into_iter().flatten();
+        for (name, contents) in required.iter().chain(optional) {
+            let Some((setting, _)) = SHARED_FILES.into_iter().find(|(setting, _)| setting == name) else {
+                if required.contains_key(name) {
+                    return None;
+                }
+                tracing::warn!("this release does not support the invitation's {name:?}, and leaves it out");
+                continue;
+            };
             let decoded =
                 contents.as_array()?.iter().map(|content| URL_SAFE_NO_PAD.decode(content.as_str()?).ok());
             files.insert(setting, decoded.collect::<Option<_>>()?);
@@ -97,7 +116,10 @@ mod tests {
     fn sample() -> Invitation {
         Invitation {
             settings: "tls-auto = true\ncluster-peers = ['a@a:1']".parse().unwrap(),
-            files: BTreeMap::from([("cluster-secret-file", vec![vec![0, 255, 10], b"second".to_vec()])]),
+            files: BTreeMap::from([
+                ("cluster-secret-file", vec![vec![0, 255, 10], b"second".to_vec()]),
+                (ETCD_CA_SETTING, vec![b"a CA".to_vec()]),
+            ]),
             has_ipv6: true,
         }
     }
@@ -107,6 +129,20 @@ mod tests {
         let line = sample().encode();
         let (first, second) = line.split_at(40);
         assert!(Invitation::decode(&format!("Welcome\r\n{first}\r\n  {second}\r\nBye")).unwrap() == sample());
+    }
+
+    #[test]
+    fn files_that_earlier_releases_do_not_know_are_optional() {
+        let line = sample().encode();
+        let bytes = URL_SAFE_NO_PAD.decode(&line[BEGINNING.len()..line.len() - END.len()]).unwrap();
+        let document = String::from_utf8(bytes).unwrap();
+        let with_unknown =
+            |setting| Invitation::parse(&URL_SAFE_NO_PAD.encode(document.replace(setting, "unknown")));
+        assert_eq!(
+            Vec::from_iter(with_unknown(ETCD_CA_SETTING).unwrap().files.into_keys()),
+            ["cluster-secret-file"]
+        );
+        assert!(with_unknown("cluster-secret-file").is_none());
     }
 
     #[test]
