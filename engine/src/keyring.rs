@@ -42,7 +42,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use uuid::Uuid;
 use vaylix_proto::Code;
 use vaylix_seal::{FileKey, SALT_BYTES, TAG_BYTES};
@@ -104,6 +104,8 @@ impl StorageKey {
 
 /// The active storage key and the previous ones.
 pub struct Keyring {
+    /// Every access to the file holds the upgradable lock. That excludes other such accesses but no reader, so
+    /// health checks do not wait for a disk that hangs.
     ring: RwLock<Ring>,
 }
 
@@ -202,7 +204,7 @@ impl Keyring {
     /// # Errors
     /// `ENG-011` when there are too many keys, `ENG-002` for I/O; the old key stays active then.
     pub fn rotate(&self, dir: &DataDir, now_ms: u64) -> Result<Arc<StorageKey>> {
-        let mut ring = self.ring.write();
+        let ring = self.ring.upgradable_read();
         if ring.keys.len() == KEYS_MAX {
             let message = format!("the keyring already holds {KEYS_MAX} keys");
             return Err(StorageError::invalid(message, &dir.keyring())
@@ -212,7 +214,7 @@ impl Keyring {
         let mut next = Ring { keys: vec![Arc::clone(&key)], kek: ring.kek.clone() };
         next.keys.extend(ring.keys.iter().cloned());
         next.store(dir)?;
-        *ring = next;
+        *RwLockUpgradableReadGuard::upgrade(ring) = next;
         Ok(key)
     }
 
@@ -223,10 +225,10 @@ impl Keyring {
     /// # Errors
     /// `ENG-002` for I/O.
     pub fn rewrap(&self, dir: &DataDir, kek: Option<Kek>) -> Result<()> {
-        let mut ring = self.ring.write();
+        let ring = self.ring.upgradable_read();
         let next = Ring { keys: ring.keys.clone(), kek };
         next.store(dir)?;
-        *ring = next;
+        *RwLockUpgradableReadGuard::upgrade(ring) = next;
         Ok(())
     }
 
@@ -235,7 +237,7 @@ impl Keyring {
     /// # Errors
     /// `ENG-002` for I/O.
     pub fn rewrite(&self, dir: &DataDir) -> Result<()> {
-        self.ring.write().store(dir)
+        self.ring.upgradable_read().store(dir)
     }
 
     /// Checks that the file contains the keys of this keyring. A keyring in use changes only together with its file.
@@ -243,7 +245,7 @@ impl Keyring {
     /// # Errors
     /// As [`open`](Self::open).
     pub(crate) fn check_file(&self, dir: &DataDir) -> Result<()> {
-        let ring = self.ring.read();
+        let ring = self.ring.upgradable_read();
         let refuse =
             |what| StorageError::new(Code::UnsupportedStorageFormat, what).in_file(&dir.keyring()).at(0);
         let keys =

@@ -32,6 +32,45 @@ fn rotation_keeps_the_previous_keys() {
 }
 
 #[test]
+fn the_keys_can_be_read_while_the_file_is_written() {
+    use crate::disk::{Operation, Probe};
+
+    /// Records the number of keys that a reader finds before each operation; `None` if it would have to wait.
+    struct Reader {
+        keyring: Arc<Keyring>,
+        counts: parking_lot::Mutex<Vec<Option<usize>>>,
+    }
+
+    impl Probe for Reader {
+        fn before(&self, _: Operation, _: &Path) -> std::io::Result<()> {
+            self.counts.lock().push(self.keyring.ring.try_read().map(|ring| ring.keys.len()));
+            Ok(())
+        }
+
+        fn after(&self, _: Operation, _: &Path) {}
+    }
+
+    let (root, dir) = fresh();
+    let keyring = Arc::new(Keyring::open_or_create(&dir, 1).unwrap());
+    drop(dir);
+    let reader = Arc::new(Reader { keyring: Arc::clone(&keyring), counts: parking_lot::Mutex::default() });
+    let dir = DataDir::with_probe(root.path(), Arc::clone(&reader) as _).unwrap();
+    let take_counts = || {
+        let mut counts = std::mem::take(&mut *reader.counts.lock());
+        counts.dedup();
+        counts
+    };
+    take_counts();
+
+    keyring.rotate(&dir, 2).unwrap();
+    assert_eq!(take_counts(), [Some(1)], "the new key is not used before it is durable");
+    keyring.rewrap(&dir, Some(kek(1))).unwrap();
+    assert_eq!(take_counts(), [Some(2)]);
+    keyring.rewrite(&dir).unwrap();
+    assert_eq!(take_counts(), [Some(2)]);
+}
+
+#[test]
 fn any_flipped_or_missing_byte_is_refused() {
     let (_root, dir) = fresh();
     Keyring::open_or_create(&dir, 1).unwrap();
