@@ -28,6 +28,9 @@ export function sentence({ code, title, detail }) {
   if (title === "Conflicting Change") return "Another client has made a conflicting change.";
   const [, needed] = /this (?:needs|requires) (.*)/.exec(detail ?? "") ?? [];
   if (code === "SRV-017" && needed) return `Permission denied: this operation requires ${needed}.`;
+  if (code === "SRV-005" && detail?.includes("user name or password")) {
+    return "Incorrect username or password, unless this node has missed a recent change.";
+  }
   const text = SENTENCES[code] ?? (detail || title).replace(PREFIXES, "");
   return `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
 }

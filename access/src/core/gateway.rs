@@ -20,6 +20,7 @@ use crate::core::auth::authentication::Authenticator;
 use crate::core::auth::jwt::Jwts;
 use crate::core::auth::lockout::Failures;
 use crate::core::auth::password::Hasher;
+use crate::core::auth::refused_passwords::RefusedPasswords;
 use crate::core::auth::session::Sessions;
 use crate::core::auth::token::Tokens;
 use crate::core::counters::Counters;
@@ -119,6 +120,7 @@ impl Gateway {
                 has_default_credentials: administrator.is_some_and(Administrator::is_default),
                 hasher: Hasher::new(memory.limit_bytes())?,
                 failures: Failures::new(settings.lockout),
+                refused_passwords: RefusedPasswords::default(),
                 abandoned_checks: AbandonedChecks::default(),
                 tokens: Tokens::default(),
                 jwts: Jwts::default(),

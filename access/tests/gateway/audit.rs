@@ -278,6 +278,27 @@ fn floods_are_counted_and_do_not_suppress_security_events() {
 }
 
 #[test]
+fn a_flood_of_one_wrong_password_hides_no_guess() {
+    run(async |dir| {
+        let server = Server::start(&dir, required(root(true))).await;
+        // Several times the events that one address may cause at once.
+        for _ in 0..1000 {
+            assert!(server.connect().line("auth root outdated").await.contains("SRV-008"));
+        }
+        for guess in 0..3 {
+            assert!(server.connect().line(&format!("auth root guess{guess}")).await.contains("SRV-008"));
+        }
+        assert_eq!(server.gateway.counters().get(Metric::LoginsFailed), 1003);
+        server.stop().await;
+
+        let lines = reported(&dir);
+        let count = |details: &str| lines.iter().filter(|line| line.ends_with(details)).count();
+        assert_eq!(count(r#"{"result":"error","username":"root"}"#), 4);
+        assert!(count(r#"{"repeated":"true","result":"error","username":"root"}"#) > 0, "{lines:?}");
+    });
+}
+
+#[test]
 fn a_locked_login_is_refused_at_once_and_audited() {
     run(async |dir| {
         let server = Server::start(&dir, required(root(true))).await;

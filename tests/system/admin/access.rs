@@ -704,12 +704,12 @@ fn pages_of_other_sites_change_nothing() {
 #[test]
 fn wrong_passwords_lock_both_planes() {
     let server = Server::start(&["--auth-failure-limit", "3"]).unwrap();
-    let wrong = Some(("vaylix", "guess"));
+    let guess = |password| call_as(&server, Some(("vaylix", password)), "GET", "/v1/whoami", "");
     let code = |(_, answer): (u16, serde_json::Value)| answer["code"].as_str().unwrap_or_default().to_owned();
-    for _ in 0..3 {
-        assert_eq!(code(call_as(&server, wrong, "GET", "/v1/whoami", "")), "SRV-008");
+    for password in ["first", "first", "first", "first", "second", "third"] {
+        assert_eq!(code(guess(password)), "SRV-008");
     }
-    assert_eq!(call_as(&server, wrong, "GET", "/v1/whoami", "").0, 429);
+    assert_eq!(guess("first").0, 429);
     let mut connection = Connection::open(server.address()).unwrap();
     let (user, password) = DEFAULT_LOGIN;
     let auth = Command::Auth { user: user.into(), password: password.into() };

@@ -145,6 +145,20 @@ fn errors_carry_the_stable_code() {
 }
 
 #[test]
+fn a_wrong_password_that_is_repeated_on_one_channel_counts_once() {
+    let server = Server::start(&["--auth-failure-limit", "2"]).unwrap();
+    run(async {
+        let mut client = ClusterServiceClient::new(channel(admin_address(&server)).await);
+        for _ in 0..3 {
+            let request = crate::support::by(("vaylix", "outdated"), GetStatusRequest::default());
+            let refused = client.get_status(request).await.unwrap_err();
+            assert_eq!(refused.get_details_error_info().unwrap().reason, "SRV-008");
+        }
+        client.get_status(by_admin(GetStatusRequest::default())).await.unwrap();
+    });
+}
+
+#[test]
 fn a_watched_status_reports_each_change() {
     let server = Server::start(&[]).unwrap();
     run(async {

@@ -303,3 +303,39 @@ fn a_distant_follower_judges_a_password_by_the_newest_rules() {
     assert_eq!(log_in("unknown", "guess"), Err("SRV-005".to_owned()), "the rules may be on their way");
     assert_eq!(log_in("unknown", "guess"), Err("SRV-031".to_owned()), "the guess counts all the same");
 }
+
+#[test]
+fn a_cut_off_follower_refuses_no_password_for_good_and_retries_lock_nobody_out() {
+    const NEW: &str = "Correct-Horse-2";
+    let flags = [&SLOW_ELECTIONS[..], &["--etcd-port", "0", "--auth-failure-limit", "2"]].concat();
+    let cluster = Cluster::start_with_proxies(3, &flags);
+    let (leader, followers) = cluster.roles();
+    let follower = cluster.server(followers[0]).unwrap();
+    let mut operator = cluster.nodes[leader].login();
+    let mut change = |line: &str| operator.call(&parse(line, "")).unwrap().unwrap();
+    let log_in = |password: &str| {
+        let auth = Command::Auth { user: "ann".into(), password: password.into() };
+        let reply = Connection::open(follower.address()).unwrap().call(&auth).unwrap();
+        reply.map_err(|refusal| refusal.code.to_string())
+    };
+    change("create user ann password Correct-Horse-1");
+    until("the follower has the user", || log_in("Correct-Horse-1").ok());
+
+    for other in [leader, followers[1]] {
+        cluster.network().set(Party::Node(other), Party::Node(followers[0]), Link::Reset);
+    }
+    change(&format!("alter user ann password {NEW}"));
+    assert_eq!(log_in(NEW), Err("SRV-005".to_owned()));
+    let (status, response) = control::call_as(follower, Some(("ann", NEW)), "GET", "/v1/whoami", "");
+    assert_eq!((status, &response["code"]), (503, &json!("SRV-005")), "{response}");
+    let login = json!({ "name": "ann", "password": NEW });
+    let response = etcd::call(follower.etcd_address(), "auth/authenticate", &login);
+    assert_eq!(response["message"], "etcdserver: no leader", "{response}");
+    assert_eq!(log_in("Correct-Horse-1"), Ok(Reply::Ok), "three retries are one failure");
+
+    cluster.network().heal();
+    until("the follower has the new password", || match log_in(NEW) {
+        Err(code) if code == "SRV-005" => None,
+        reply => Some(reply.unwrap()),
+    });
+}

@@ -146,13 +146,16 @@ fn failed_logins_do_not_prevent_an_election() {
     // The workload's own user must not be locked out.
     let flags = ["--replication-user", "replication"];
     let mut trial = Trial::start("bad passwords", 3, &[&FAST_ELECTIONS[..], &flags].concat());
-    for _ in 0..rounds() {
+    for round in 0..rounds() {
         let leader = trial.leader();
         for user in ["replication", "absent"] {
             for node in 0..3 {
-                let refusals = (0..BAD_LOGINS).map(|_| {
+                let refusals = (0..BAD_LOGINS).map(|guess| {
                     let mut attacker = Connection::open(trial.cluster.addresses()[node]).unwrap();
-                    let auth = Command::Auth { user: user.into(), password: "wrong".into() };
+                    let auth = Command::Auth {
+                        user: user.into(),
+                        password: format!("wrong {round} {guess}").into(),
+                    };
                     attacker.call(&auth).unwrap().unwrap_err().code
                 });
                 assert_eq!(

@@ -102,6 +102,15 @@ impl AuditDetails {
             .any(|(name, value)| *name == "method" && ["token", "jwt", "sso"].contains(&&**value))
     }
 
+    /// The details of a login whose password has been refused before.
+    pub(crate) fn of_repeated_login(username: &str) -> Self {
+        Self::new("auth", &[("repeated", "true"), ("username", username)])
+    }
+
+    pub(crate) fn is_of_repeated_login(&self) -> bool {
+        self.details.iter().any(|(name, _)| *name == "repeated")
+    }
+
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
         let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
         Self { event_type, details, named: NamedKeys::default() }

@@ -12,14 +12,15 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Reply, Text};
 
 use super::abandoned::AbandonedChecks;
-use super::api_token;
-use super::confirmation::{Confirmation, confirm_rules, confirm_within};
+use super::confirmation::{confirm_rules, confirm_within};
 use super::jwt::{self, Jwts};
 use super::lockout::{Attempt, Failures};
 use super::password::Hasher;
+use super::refused_passwords::RefusedPasswords;
 use super::secret::Secret;
 use super::token::Tokens;
-use crate::core::limits::{LOGIN_CONFIRMATION_TIMEOUT, REFUSAL_CONFIRMATION_TIMEOUT};
+use super::{api_token, claimed_name};
+use crate::core::limits::LOGIN_CONFIRMATION_TIMEOUT;
 use crate::core::request::admission::Login;
 use crate::core::request::{AuditOperation, AuditedResponse};
 use crate::core::settings::are_default_credentials;
@@ -36,6 +37,7 @@ pub(crate) struct Authenticator {
     pub(crate) has_default_credentials: bool,
     pub(crate) hasher: Hasher,
     pub(crate) failures: Arc<Failures>,
+    pub(crate) refused_passwords: RefusedPasswords,
     pub(crate) abandoned_checks: AbandonedChecks,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
@@ -46,6 +48,19 @@ pub(crate) struct Authenticator {
     pub(crate) unsettled_administrator: watch::Sender<Option<Text>>,
 }
 
+/// Why a login with a password has failed.
+struct LoginFailure {
+    reply: ErrorReply,
+    /// Whether the password was known to be wrong, and so was neither hashed nor counted.
+    is_repeated: bool,
+}
+
+impl From<ErrorReply> for LoginFailure {
+    fn from(reply: ErrorReply) -> Self {
+        Self { reply, is_repeated: false }
+    }
+}
+
 impl Gateway {
     /// The context of a client whose certificate, which the listener has verified, names `user`. It gets the identity
     /// of that user if the user may log in now. Failures do not count for the lockout, because certificates cannot be
@@ -53,7 +68,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-008` for an unknown or disabled user, `SRV-004` when the login cannot be audited, `SRV-005` while this node
-    /// does not know the users.
+    /// may not know the current users.
     pub fn client_from_certificate<'a>(
         &'a self,
         connection: Connection,
@@ -67,17 +82,15 @@ impl Gateway {
                 return Ok(client);
             }
             // The leader may have created the user a moment ago.
-            if self.policy()?.identify(user).is_none() {
-                confirm_rules(self).await;
-            }
-            let is_caught_up = self.node.is_caught_up();
+            let is_unknown = self.policy()?.identify(user).is_none();
+            let is_confirmed = is_unknown && confirm_rules(self).await;
             let identity = {
                 let policy = self.policy()?;
                 match policy.identify(user) {
                     _ if !self.node.has_current_access_rules() => Err(errors::users_unknown()),
                     Some(_) if policy.is_person(user) => Err(errors::login_failed()),
                     Some(identity) => Ok(identity),
-                    None if is_caught_up && !policy.users.is_empty() => Err(errors::login_failed()),
+                    None if is_confirmed && !policy.users.is_empty() => Err(errors::login_failed()),
                     None => Err(errors::users_unknown()),
                 }
             };
@@ -107,9 +120,10 @@ impl Gateway {
     /// Checks a password, or an API token or a JWT in its place. On success the client context gets the identity of
     /// that user. On a server without authentication every client is `anonymous`.
     ///
-    /// A wrong password and an unknown or disabled user take the same time and get the same answer (`SRV-008`). After
-    /// too many of them the answer is `SRV-031` for a while, without hashing; see [`Lockout`](crate::Lockout). Hashing
-    /// runs on other threads, a few at a time, so this waits under load.
+    /// A wrong password and an unknown or disabled user take the same time and get the same answer: `SRV-008`, or
+    /// `SRV-005` if this node may lack a recent change. After too many of them the answer is `SRV-031` for a while,
+    /// without hashing; see [`Lockout`](crate::Lockout). Hashing runs on other threads, a few at a time, so this waits
+    /// under load.
     pub fn login<'a>(
         &'a self,
         client: &'a mut ClientContext,
@@ -128,17 +142,20 @@ impl Gateway {
                 },
                 Credential::MalformedApiToken(_) | Credential::Opaque(_) => (login, None),
             };
-            match authenticate(self, &user, &password, client.connection()).await {
+            match authenticate(self, &user, &password, client.connection(), client.has_failed_login).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
                     context.answer(Ok(Reply::Ok))
                 }
-                Err(mut refusal) => {
+                Err(LoginFailure { reply: mut refusal, is_repeated }) => {
+                    client.has_failed_login |= !is_default(&password);
+                    if is_repeated {
+                        let name = claimed_name::for_audit(self, &user, &password);
+                        context.set_audit_details(Some(AuditDetails::of_repeated_login(&name)));
+                    }
                     if let Some(rejection) = rejection {
                         let mut details = rejection.audit_details("jwt");
-                        details
-                            .details
-                            .push(("username", super::claimed_name::for_audit(self, &user, &password)));
+                        details.details.push(("username", claimed_name::for_audit(self, &user, &password)));
                         context.set_audit_details(Some(details));
                         if refusal.known_code() == Some(Code::AuthenticationFailed) {
                             refusal = rejection.reply(Code::AuthenticationFailed);
@@ -156,34 +173,64 @@ impl Gateway {
     }
 }
 
+/// With `counts_repeats`, a password that was refused before is checked and counted like a new one.
 async fn authenticate(
     gateway: &Gateway,
     user: &str,
     password: &str,
     connection: Connection,
-) -> Result<Identity, ErrorReply> {
+    counts_repeats: bool,
+) -> Result<Identity, LoginFailure> {
     if !gateway.auth.requires_login {
         return Ok(Identity::anonymous(gateway.policy()?.revision()));
     }
     if !gateway.node.has_current_access_rules() {
         // A user who could log in before may have been disabled or removed since.
-        return Err(errors::users_unknown());
+        return Err(errors::users_unknown().into());
     }
     await_administrator(gateway, user).await?;
-    // A lockout is about one password, and ends when the user gets another one.
-    let current_hash = || Ok(gateway.policy()?.password_hash(user).map(str::to_owned));
-    let attempt = gateway.auth.failures.attempt(user, current_hash, connection.peer.ip());
-    let attempt = attempt.await?.map_err(|left| {
-        gateway.counters().increment(Metric::LoginsLocked);
-        errors::locked(user, left)
-    })?;
+
+    let mut attempt = begin_attempt(gateway, user, connection).await?;
+    if !counts_repeats && was_refused(gateway, user, password)? {
+        // A retry holds none of the tries while it waits, so that it delays no login with the right password.
+        drop(attempt);
+        let is_confirmed = confirm_rules(gateway).await;
+        if was_refused(gateway, user, password)? {
+            gateway.counters().increment(Metric::LoginsFailed);
+            // Any client can cause this line at will.
+            tracing::debug!(peer = %connection.peer.ip(), "a refused password was repeated");
+            return Err(LoginFailure { reply: wrong_password(password, is_confirmed), is_repeated: true });
+        }
+        // The user's password has changed, perhaps to this one.
+        attempt = begin_attempt(gateway, user, connection).await?;
+    }
+
     let check = {
         let gateway = gateway.clone();
         let user = user.to_owned();
         let password = Secret::from(password);
-        async move { check_password(&gateway, &user, password.expose(), connection, attempt).await }
+        async move {
+            check_password(&gateway, &user, password.expose(), connection, attempt, counts_repeats).await
+        }
     };
-    gateway.auth.abandoned_checks.finish_anyway(user.len() + password.len(), Box::pin(check)).await
+    Ok(gateway.auth.abandoned_checks.finish_anyway(user.len() + password.len(), Box::pin(check)).await?)
+}
+
+/// Waits until the lockout allows a try.
+async fn begin_attempt(gateway: &Gateway, user: &str, connection: Connection) -> Result<Attempt, ErrorReply> {
+    // A lockout is about one password, and ends when the user gets another one.
+    let current_hash = || Ok(gateway.policy()?.password_hash(user).map(str::to_owned));
+    let attempt = gateway.auth.failures.attempt(user, current_hash, connection.peer.ip());
+    attempt.await?.map_err(|left| {
+        gateway.counters().increment(Metric::LoginsLocked);
+        errors::locked(user, left)
+    })
+}
+
+/// Whether this password is known not to be the user's current one.
+fn was_refused(gateway: &Gateway, user: &str, password: &str) -> Result<bool, ErrorReply> {
+    let policy = Arc::clone(&*gateway.policy()?);
+    Ok(gateway.auth.refused_passwords.contains(user, policy.password_hash(user), password))
 }
 
 /// Checks a password, and counts the result for the lockout.
@@ -195,6 +242,7 @@ async fn check_password(
     password: &str,
     Connection { listener, peer, .. }: Connection,
     mut attempt: Attempt,
+    counts_repeats: bool,
 ) -> Result<Identity, ErrorReply> {
     let verify = |hash| gateway.auth.hasher.verify_for(user, peer.ip(), Secret::from(password), hash);
     // Refused default credentials count as a wrong password, and take as long.
@@ -203,15 +251,13 @@ async fn check_password(
 
     let first_hash = gateway.policy()?.password_hash(user).map(str::to_owned);
     let was_right = attempt.wait_for(verify_current(first_hash.clone())).await?;
-    let confirmation = if was_right {
+    let is_confirmed = if was_right {
         attempt.release();
         confirm_within(gateway, LOGIN_CONFIRMATION_TIMEOUT).await
     } else {
-        attempt.wait_for(confirm_within(gateway, REFUSAL_CONFIRMATION_TIMEOUT)).await
+        attempt.wait_for(confirm_rules(gateway)).await
     };
 
-    // Read before the rules, so that it never vouches for rules that were read too early.
-    let is_caught_up = gateway.node.is_caught_up();
     let policy = Arc::clone(&*gateway.policy()?);
     let hash = policy.password_hash(user);
     let mut is_right = was_right;
@@ -222,7 +268,7 @@ async fn check_password(
 
     // A connection of the data plane outlasts a new password, so that programs can change theirs without an
     // outage. That does not hold if the password may have been replaced already.
-    let is_lasting = confirmation == Confirmation::Current && listener == Listener::DataPlane;
+    let is_lasting = is_confirmed && listener == Listener::DataPlane;
     let identity = if is_lasting { policy.identify(user) } else { policy.identify_by_password(user) };
     if is_right && let Some(identity) = identity {
         attempt.succeeded(Instant::now());
@@ -230,28 +276,33 @@ async fn check_password(
         return Ok(identity);
     }
 
-    let knows_users = is_caught_up && !policy.users.is_empty();
-    if hash.is_none() && !knows_users {
-        // This node may not know the user yet, so this does not count as a failure.
+    if policy.users.is_empty() {
+        // There is no password to guess yet, so this does not count as a failure.
         return Err(errors::users_unknown());
     }
 
-    // Clients send the default password by themselves when they have none: it is no guess.
-    let is_default = are_default_credentials(password, password);
-    // The previous password is no guess either. A user without one costs the same hash, so timing reveals nothing.
+    // The previous password is no guess. A user without one costs the same hash, so timing reveals nothing.
     let previous_hash = policy.enabled_user(user).and_then(|(_, user)| user.previous_password_hash.clone());
-    let is_guess = !is_default && !was_right && !attempt.wait_for(verify(previous_hash)).await?;
-    let has_locked = is_guess && attempt.failed(Instant::now());
+    let is_guess = !is_default(password) && !was_right && !attempt.wait_for(verify(previous_hash)).await?;
+    // Of concurrent logins with one password, only the first to get here counts.
+    let is_new = !is_right && gateway.auth.refused_passwords.insert(user, hash, password);
+    // An unconfirmed guess counts too, or a node without a leader would allow any number of them.
+    let has_locked = is_guess && (is_new || counts_repeats) && attempt.failed(Instant::now());
     gateway.counters().increment(Metric::LoginsFailed);
     tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
+    Err(wrong_password(password, is_confirmed))
+}
 
-    // The password may be one that is still on its way here. It has counted all the same, or a slow node would
-    // allow any number of guesses.
-    if confirmation == Confirmation::Late {
-        Err(errors::password_unconfirmed())
-    } else {
-        Err(errors::login_failed())
-    }
+/// The refusal is final only under confirmed rules: otherwise the password may be one that is still on its way here.
+/// The default password is the exception, because `vaylixctl` asks for a password only after its final refusal, and
+/// operators must be able to log in to a cluster without a quorum.
+fn wrong_password(password: &str, is_confirmed: bool) -> ErrorReply {
+    if is_confirmed || is_default(password) { errors::login_failed() } else { errors::password_unconfirmed() }
+}
+
+/// Clients send the default password by themselves when they have none, so it is no guess.
+fn is_default(password: &str) -> bool {
+    are_default_credentials(password, password)
 }
 
 /// Delays the login of a user whose restored password is about to be replaced: it may have leaked.
@@ -297,11 +348,15 @@ mod tests {
     }
 
     async fn open_with_one_attempt(dir: &std::path::Path) -> Arc<crate::Access> {
+        open_with_attempts(dir, 1).await
+    }
+
+    async fn open_with_attempts(dir: &std::path::Path, failures_max: u32) -> Arc<crate::Access> {
         let node = Node::start(Config::new(dir)).await.unwrap();
         let authentication =
             Authentication::Required { administrator: Administrator::default(), accepts_well_known: true };
         let mut settings = Settings { authentication, ..settings(&node, dir) };
-        settings.lockout.failures_max = 1;
+        settings.lockout.failures_max = failures_max;
         crate::Access::open(node, settings).await.unwrap()
     }
 
@@ -313,6 +368,121 @@ mod tests {
         let mut administrator = caller(gateway, Listener::DataPlane);
         administrator.log_in("vaylix", "vaylix").await.unwrap();
         administrator.run(command).await.unwrap();
+    }
+
+    /// The code of the refusal, or `OK`.
+    async fn outcome(caller: &mut Caller, user: &str, password: &str) -> String {
+        let result = timeout(PATIENCE, caller.log_in(user, password)).await.unwrap();
+        result.map_or_else(|error| error.reply.code.to_string(), |()| "OK".to_owned())
+    }
+
+    async fn on_new_connection(gateway: &Gateway, user: &str, password: &str) -> String {
+        outcome(&mut caller(gateway, Listener::DataPlane), user, password).await
+    }
+
+    #[tokio::test]
+    async fn a_repeated_password_counts_once_and_is_hashed_once_whether_its_user_exists_or_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_attempts(dir.path(), 2).await;
+        let gateway = &access.gateway;
+
+        for user in ["vaylix", "ghost"] {
+            let log_in = |password| on_new_connection(gateway, user, password);
+            let concurrent = tokio::join!(log_in("outdated"), log_in("outdated"), log_in("outdated"));
+            assert_eq!(<[String; 3]>::from(concurrent), ["SRV-008"; 3], "{user}");
+
+            let paused = gateway.auth.hasher.pause().await;
+            for listener in [Listener::DataPlane, Listener::ControlPlane, Listener::Etcd] {
+                assert_eq!(outcome(&mut caller(gateway, listener), user, "outdated").await, "SRV-008");
+            }
+            drop(paused);
+
+            assert_eq!(log_in("another guess").await, "SRV-008", "{user}");
+            assert_eq!(log_in("outdated").await, "SRV-031", "{user}");
+        }
+    }
+
+    #[tokio::test]
+    async fn repeats_on_one_connection_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_attempts(dir.path(), 2).await;
+        let gateway = &access.gateway;
+        assert_eq!(on_new_connection(gateway, "ann", "outdated").await, "SRV-008");
+
+        let mut ann = caller(gateway, Listener::DataPlane);
+        let steps = [
+            ("vaylix", "SRV-008"),
+            ("outdated", "SRV-008"),
+            ("outdated", "SRV-008"),
+            ("outdated", "SRV-031"),
+        ];
+        for (password, expected) in steps {
+            assert_eq!(outcome(&mut ann, "ann", password).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn one_outdated_password_on_many_hosts_locks_out_none_of_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_attempts(dir.path(), 2).await;
+        let gateway = &access.gateway;
+        let log_in = async |host: u8, password| {
+            let client = gateway.new_client(Listener::DataPlane.connection(1, ([192, 0, 2, host], 1).into()));
+            outcome(&mut Caller::new(gateway.clone(), client, [1; 16]), "vaylix", password).await
+        };
+        for (password, expected) in [("outdated", "SRV-008"), ("vaylix", "OK")] {
+            for host in 1..=10 {
+                assert_eq!(log_in(host, password).await, expected, "{host}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refused_password_works_as_soon_as_the_user_has_it() {
+        const OTHER: &str = "Another-Horse-8";
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_attempts(dir.path(), 5).await;
+        let gateway = &access.gateway;
+        let create = |password: &str| Command::CreateUser { user: "ann".into(), password: password.into() };
+        let alter =
+            |password: &str| Command::AlterUserPassword { user: "ann".into(), password: password.into() };
+        assert_eq!(on_new_connection(gateway, "ann", PASSWORD).await, "SRV-008");
+
+        for (change, expected) in [
+            (create(PASSWORD), ["OK", "SRV-008"]),
+            (alter(OTHER), ["SRV-008", "OK"]),
+            (alter(PASSWORD), ["OK", "SRV-008"]),
+            (Command::DropUser { user: "ann".into() }, ["SRV-008", "SRV-008"]),
+            (create(OTHER), ["SRV-008", "OK"]),
+        ] {
+            administer(gateway, change).await;
+            for (password, expected) in [PASSWORD, OTHER].into_iter().zip(expected) {
+                assert_eq!(on_new_connection(gateway, "ann", password).await, expected, "{password}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_cannot_confirm_its_rules_refuses_only_the_default_password_for_good() {
+        let dir = tempfile::tempdir().unwrap();
+        let access = open_with_attempts(dir.path(), 2).await;
+        let gateway = &access.gateway;
+        let by_certificate = async || {
+            let client = gateway.client_from_certificate(connection(1), [1; 16], ("ghost", "00"), true).await;
+            client.unwrap_err().code
+        };
+        assert_eq!(by_certificate().await, "SRV-008");
+        gateway.node.clone().shutdown().await.unwrap();
+
+        assert_eq!(by_certificate().await, "SRV-005");
+        assert_eq!(on_new_connection(gateway, "ghost", "vaylix").await, "SRV-008");
+        for user in ["vaylix", "ghost"] {
+            for password in ["new", "new", "new", "another guess"] {
+                let refusal = caller(gateway, Listener::DataPlane).log_in(user, password).await.unwrap_err();
+                assert_eq!(refusal.reply, errors::password_unconfirmed(), "{user}");
+            }
+            assert_eq!(on_new_connection(gateway, user, "new").await, "SRV-031", "{user}");
+        }
     }
 
     #[tokio::test]

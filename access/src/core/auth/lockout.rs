@@ -15,6 +15,9 @@
 //! - A lock is about one password: when the user gets another one, failures and locks that began before are forgotten, on
 //!   every node. An administrator ends a lockout this way.
 //! - The password before the present one is no failure: clients that have not got the new one yet send it.
+//! - A password that [was refused before](super::refused_passwords) is no failure either, unless a login has already
+//!   failed on the same connection. On the HTTP listeners each request is a connection of its own, because proxies and
+//!   connection pools decide which requests share a socket, and etcd clients retry their logins on one.
 //! - An attempt counts as a failure while it is being checked, so that concurrent attempts get no more tries than
 //!   sequential ones. An attempt that has no try left because of that waits for the others to end.
 //! - An address is never locked as a whole: behind a proxy or network address translation that would lock out all its

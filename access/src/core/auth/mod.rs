@@ -12,6 +12,7 @@ pub(crate) mod jwt;
 pub(crate) mod lockout;
 pub(crate) mod password;
 pub(crate) mod password_cache;
+pub(crate) mod refused_passwords;
 pub(crate) mod secret;
 pub(crate) mod session;
 pub(crate) mod token;

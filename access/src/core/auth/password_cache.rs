@@ -4,8 +4,8 @@
 //! connections each, and every hash takes 20 ms of a core on purpose: the last of a hundred would wait for seconds.
 //!
 //! An entry contains an HMAC of the stored hash, and an HMAC of that hash with the password that matches it. A user
-//! whose password changes gets another hash, so entries need no invalidation. Wrong passwords are not cached: each
-//! guess costs a hash. The key is random, unless the node [shares](super::cache_sharing) its cache.
+//! whose password changes gets another hash, so entries need no invalidation. Each new wrong password
+//! costs a hash. The key is random, unless the node [shares](super::cache_sharing) its cache.
 //!
 //! Every login is written to the audit log. To keep clients from pushing older events out of it, the cache accepts in
 //! the long run no more logins of a user than could be hashed.

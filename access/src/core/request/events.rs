@@ -13,7 +13,7 @@ use crate::core::audit::named_keys::NamedKeys;
 use crate::core::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind, may_have_executed};
 use crate::core::convert::now_ms;
 use crate::core::limits::AUDIT_KEY_EVENTS_MAX;
-use crate::core::{Keys, Listener, Metric};
+use crate::core::{Keys, Listener, Metric, errors};
 
 /// The type of the events for reads of an audited prefix.
 const KEY_READ: &str = "key_read";
@@ -56,7 +56,7 @@ impl Entry {
         let settings = recorder.audit.settings();
         let slow = settings.slow_command_threshold.filter(|threshold| latency >= *threshold);
         let code = result.as_ref().err().map(|refusal| &*refusal.code);
-        let refusal = code.and_then(|code| self.refusal_kind(code));
+        let refusal = result.as_ref().err().and_then(|reply| self.refusal_kind(reply));
         if !self.is_described() && !settings.commands && refusal.is_none() && slow.is_none() {
             return;
         }
@@ -135,11 +135,14 @@ impl Entry {
         events.write(own.event_type, &details, kind);
     }
 
-    /// What a refusal with this code is counted as beyond the rate. None if it gets no event, and for an
+    /// What this refusal is counted as beyond the rate. None if it gets no event, and for an
     /// unknown outcome, which is no refusal.
-    fn refusal_kind(&self, code: &str) -> Option<SuppressionKind> {
+    fn refusal_kind(&self, reply: &ErrorReply) -> Option<SuppressionKind> {
+        let code = &*reply.code;
         let is = |expected: Code| code == expected.code();
         let is_by_token = || self.audit_details.as_ref().is_some_and(|details| details.is_of_token_login());
+        let is_repeated =
+            || self.audit_details.as_ref().is_some_and(|details| details.is_of_repeated_login());
         let has_event = self.is_described() || self.client.recorder.audit.settings().commands;
         match self.operation {
             AuditOperation::RateLimit => Some(SuppressionKind::RateLimit),
@@ -148,7 +151,11 @@ impl Entry {
             AuditOperation::Command(Opcode::Auth) if is(Code::AuthenticationLocked) => {
                 Some(SuppressionKind::Locked)
             }
-            AuditOperation::Command(Opcode::Auth) if is(Code::AuthenticationFailed) => {
+            // A repeated password costs no hash, so it must not use up the events of guesses.
+            AuditOperation::Command(Opcode::Auth) if is_repeated() => Some(SuppressionKind::Refused),
+            AuditOperation::Command(Opcode::Auth)
+                if is(Code::AuthenticationFailed) || *reply == errors::password_unconfirmed() =>
+            {
                 Some(SuppressionKind::FailedLogin)
             }
             _ if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),

@@ -54,6 +54,8 @@ pub struct ClientContext {
     arrival: Option<Arrival>,
     /// If set, a write in flight may attach an audited key to a lease.
     has_changed_audited_keys: bool,
+    /// Whether a password of this client has been refused. Its later wrong passwords all count for the lockout.
+    pub(crate) has_failed_login: bool,
     /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
@@ -160,6 +162,7 @@ impl ClientContext {
             read_time_ms: None,
             arrival: None,
             has_changed_audited_keys: false,
+            has_failed_login: false,
             explained_denials: false,
             message: None,
         };
