@@ -92,7 +92,8 @@ impl PermitSlot {
         if !held.has_user {
             let limit =
                 if claim.is_administrator { &self.permits.administrators } else { &self.permits.users };
-            let permit = limit.acquire(claim.user).map_err(|_| ApiError::busy())?;
+            let permit = limit.acquire(claim.user).ok().or_else(|| limit.borrow(claim.user, &self.place));
+            let permit = permit.ok_or_else(ApiError::busy)?;
             *held = Held { permit: Some(permit), has_user: true };
         }
         Ok(())

@@ -10,7 +10,7 @@ use vaylix_etcd_proto::etcdserverpb::{
 use vaylix_etcd_proto::mvccpb;
 
 use crate::checks;
-use crate::listing::Listed;
+use crate::listing::{Listed, Transacted};
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
@@ -39,17 +39,18 @@ pub(crate) async fn delete_range(
     }
 }
 
-pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<TxnResponse> {
+pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<Transacted> {
     let len = message.encoded_len();
     let is_serializable = checks::is_serializable(&message);
     let txn = checks::txn(message, request.origin.shared.settings.branch_len_max)?;
-    let (answer, revision) = if txn.writes() {
+    let has_written = txn.writes();
+    let (answer, revision) = if has_written {
         write(request, txn, len).await?
     } else {
         request.read(txn, is_serializable).await?
     };
     match response(answer, request.header(revision)) {
-        Some(Response::ResponseTxn(response)) => Ok(response),
+        Some(Response::ResponseTxn(response)) => Ok(Transacted { response, has_written }),
         _ => Err(unexpected()),
     }
 }

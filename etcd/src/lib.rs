@@ -9,7 +9,8 @@
 //! | `routes` | the table of methods, by their paths in gRPC and in JSON |
 //! | `request` | one request: its login, and the headers of its responses |
 //! | `incoming`, `outgoing` | messages on the wire, in both forms |
-//! | `documents`, `listing` | streams of JSON; the response to a Range |
+//! | `documents` | streams of JSON |
+//! | `listing`, `pieces` | the responses to reads of many keys; long messages on the wire |
 //! | `room` | the memory of large messages |
 //! | `status` | etcd's errors |
 //! | `checks` | etcd's requests about keys as those of the engine, if they are valid |
@@ -34,6 +35,7 @@ mod listing;
 mod maintenance;
 mod metrics;
 mod outgoing;
+mod pieces;
 mod range_stream;
 mod request;
 mod room;

@@ -24,6 +24,23 @@ pub(crate) const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 pub(crate) const WHOLE_LISTING_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const PIECE_BYTES: usize = 256 * 1024;
 
+/// The keys and values of one part of a RangeStream, while its user has room for them.
+pub(crate) const STREAM_PART_BYTES: usize = 1024 * 1024;
+
+/// Without room, a connection sends a response in slices of this size. Each slice encodes the response again, so a
+/// response has a limited number of slices, and those of a long one are larger.
+pub(crate) const SLICE_BYTES: usize = 128 * 1024;
+pub(crate) const SLICES_MAX: usize = 16;
+
+/// How long a response waits for room before it is sent in slices. A burst of responses to fast readers frees the room
+/// sooner.
+pub(crate) const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
+/// For how long the responses of a connection skip that wait after it was in vain.
+pub(crate) const ROOM_WAIT_PAUSE: Duration = Duration::from_secs(10);
+
+/// How often a long listing checks whether the node is short of memory, and how long it may then wait for room.
+pub(crate) const MEMORY_POLL: Duration = Duration::from_secs(2);
+
 /// Reads of many keys whose answers one connection can have in memory before they are encoded. Its user has
 /// twice as many.
 pub(crate) const LONG_READS_MAX: usize = 2;

@@ -190,6 +190,10 @@ impl Service for Listener {
         self.0.gateway.is_caught_up() && !self.0.gateway.is_stalled()
     }
 
+    fn stalled(&self) -> impl Future<Output = ()> + Send {
+        self.0.gateway.stall_changed(false)
+    }
+
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         let Shared { gateway, settings, rooms, .. } = &*self.0;
         let certificate =

@@ -1,21 +1,27 @@
-//! The response to a Range. A long one is encoded in pieces while the client reads it, so it takes little memory
-//! whatever its size: kube-apiserver has to list all that the store has accepted.
+//! The response to a Range, or to a transaction that only reads. Unless it is short and has room at once, it is
+//! encoded in [pieces](crate::pieces): kube-apiserver has to list all that the store has accepted.
+//!
+//! A listing shares its values with the store, and so keeps those in memory that are replaced meanwhile. They take room
+//! only while the node is short of memory.
 
 use axum::body::Body;
-use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::Response;
 use prost::Message as _;
+use tokio::time::{sleep, timeout};
 use vaylix_access::etcd::Listing;
-use vaylix_etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use vaylix_access::{BoxFuture, MemoryLevel};
+use vaylix_etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp, TxnResponse, response_op};
 use vaylix_etcd_proto::mvccpb::KeyValue;
-use vaylix_http::grpc;
 
 use crate::kv::key_value;
-use crate::limits::{PIECE_BYTES, WHOLE_LISTING_BYTES_MAX};
-use crate::outgoing::{Form, Respond, grpc_status, internal, json_response};
-use crate::room::{Room, Use};
-use crate::status::Result;
+use crate::limits::{MEMORY_POLL, WHOLE_LISTING_BYTES_MAX};
+use crate::outgoing::{Form, Outgoing, Respond};
+use crate::pieces::{KVS, piece};
+use crate::room::{Room, Taken, Use};
+use crate::status::{Code, Result, Status};
+
+/// A read copies a value up to this size, and shares a longer one with the store.
+const COPIED_VALUE_BYTES_MAX: usize = 1024;
 
 /// The keys of a Range, and the header of its response.
 pub(crate) struct Listed {
@@ -28,84 +34,128 @@ impl Respond for Listed {
         let Self { header, listing } = self;
         let (more, count) = (listing.has_more, listing.count.cast_signed());
         let head = RangeResponse { header, kvs: Vec::new(), more, count };
-        if listing.bytes <= WHOLE_LISTING_BYTES_MAX {
-            let kvs = listing.keys_from(0).map(key_value).collect();
-            return RangeResponse { kvs, ..head }.respond(form, room).await;
+        if listing.bytes <= WHOLE_LISTING_BYTES_MAX
+            && let Ok(taken) = room.try_for_response(listing.bytes)
+        {
+            let response = RangeResponse { kvs: listing.keys_from(0).map(key_value).collect(), ..head };
+            return form.answer_whole(&room, &response, response.encoded_len(), taken);
         }
-        // The listing keeps values in memory that are replaced meanwhile.
-        let taken = room.for_message(Use::Response, listing.bytes).await;
-        let first = match form {
-            Form::Grpc => grpc_head(&head, &listing).await?,
-            Form::Json => json_head(&head)?,
-        };
-        let rest = stream::unfold((listing, 0, taken), move |(listing, first, taken)| async move {
-            tokio::task::yield_now().await;
-            let kvs = piece(&listing, first)?;
-            let next = first + kvs.len();
-            let encoded = match form {
-                Form::Grpc => Ok(only_keys(kvs).encode_to_vec().into()),
-                Form::Json => json_piece(&kvs, listing.keys_from(next).len() == 0),
-            };
-            Some((encoded, (listing, next, taken)))
+
+        let size =
+            Size { own_bytes: listing.keys_from(0).len() * size_of::<usize>(), shared_bytes: listing.bytes };
+        let response = in_pieces(form, room, size, move |outgoing| {
+            Box::pin(async move {
+                if outgoing.is_grpc() {
+                    outgoing.write_prefix(head.encoded_len() + encoded_len(&listing).await).await?;
+                }
+                outgoing.write_list(&head, KVS, |first| listing.keys_from(first).map(key_value)).await
+            })
         });
-        let pieces = stream::iter([Ok(first)]).chain(rest);
-        let pieces = pieces.inspect_ok(move |piece| room.shared.metrics.count_sent(piece.len())).boxed();
-        Ok(match form {
-            Form::Grpc => grpc::stream(pieces.map_err(|status| grpc_status(&status))),
-            Form::Json => json_response(Body::from_stream(pieces.map_err(|status| status.message))),
-        })
+        Ok(Box::pin(response).await)
     }
 }
 
-/// The keys of the piece that begins at this position; none at the end.
-fn piece(listing: &Listing, first: usize) -> Option<Vec<KeyValue>> {
-    let (mut kvs, mut bytes) = (Vec::new(), 0);
-    for kv in listing.keys_from(first).map(key_value) {
-        bytes += size_of::<KeyValue>() + kv.key.len() + kv.value.len();
-        kvs.push(kv);
-        if bytes >= PIECE_BYTES {
-            break;
-        }
-    }
-    (!kvs.is_empty()).then_some(kvs)
-}
-
-/// In protobuf, messages that follow each other are one message with the fields of all.
-fn only_keys(kvs: Vec<KeyValue>) -> RangeResponse {
-    RangeResponse { kvs, ..RangeResponse::default() }
-}
-
-/// The length of the whole message, and its fields but the keys.
-async fn grpc_head(head: &RangeResponse, listing: &Listing) -> Result<Bytes> {
-    let (mut len, mut first) = (head.encoded_len(), 0);
-    while let Some(kvs) = piece(listing, first) {
+/// What the keys of a listing take in protobuf.
+async fn encoded_len(listing: &Listing) -> usize {
+    let (mut len, mut first) = (0, 0);
+    while listing.keys_from(first).len() > 0 {
+        let kvs = piece(listing.keys_from(first).map(key_value));
         first += kvs.len();
-        len += only_keys(kvs).encoded_len();
+        len += KVS.len_of(&kvs);
         tokio::task::yield_now().await;
     }
-    let mut bytes = grpc::prefix(len).map_err(internal)?.to_vec();
-    head.encode(&mut bytes).map_err(internal)?;
-    Ok(bytes.into())
+    len
 }
 
-/// The document up to its first key. It has other fields, since its count is not zero.
-fn json_head(head: &RangeResponse) -> Result<Bytes> {
-    let mut bytes = serde_json::to_vec(head).map_err(internal)?;
-    bytes.pop();
-    bytes.extend(br#","kvs":["#);
-    Ok(bytes.into())
+/// The response to a transaction.
+pub(crate) struct Transacted {
+    pub(crate) response: TxnResponse,
+    /// The values that a write returns may have left the store.
+    pub(crate) has_written: bool,
 }
 
-/// Keys, and what follows them in the document.
-fn json_piece(kvs: &[KeyValue], is_last: bool) -> Result<Bytes> {
-    let mut bytes = Vec::new();
-    for kv in kvs {
-        serde_json::to_writer(&mut bytes, kv).map_err(internal)?;
-        bytes.push(b',');
+impl Respond for Transacted {
+    async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
+        let Self { response, has_written } = self;
+        if has_written {
+            return response.respond(form, room).await;
+        }
+        let len = response.encoded_len();
+        if !room.is_huge(len)
+            && let Ok(taken) = room.try_for_response(len)
+        {
+            return form.answer_whole(&room, &response, len, taken);
+        }
+
+        let size = Size { own_bytes: own_bytes(&response), shared_bytes: len };
+        let response = in_pieces(form, room, size, move |outgoing| {
+            Box::pin(async move {
+                outgoing.write_prefix(len).await?;
+                outgoing.write_txn(&response).await
+            })
+        });
+        Ok(Box::pin(response).await)
     }
-    if is_last {
-        bytes.pop();
-        bytes.extend(b"]}");
+}
+
+/// The memory that the response to a read does not share with the store.
+fn own_bytes(txn: &TxnResponse) -> usize {
+    let of_key =
+        |kv: &KeyValue| size_of::<KeyValue>() + kv.key.len() + kv.value.len().min(COPIED_VALUE_BYTES_MAX);
+    let of_step = |step: &ResponseOp| match &step.response {
+        Some(response_op::Response::ResponseRange(range)) => range.kvs.iter().map(of_key).sum(),
+        Some(response_op::Response::ResponseTxn(inner)) => own_bytes(inner),
+        _ => 0,
+    };
+    txn.responses.iter().map(|step| size_of::<ResponseOp>() + of_step(step)).sum()
+}
+
+/// The memory of a response that is not encoded yet.
+struct Size {
+    own_bytes: usize,
+    shared_bytes: usize,
+}
+
+async fn in_pieces(
+    form: Form,
+    room: Room,
+    Size { own_bytes, shared_bytes }: Size,
+    write: impl FnOnce(&Outgoing) -> BoxFuture<'_, Result<()>> + Send + 'static,
+) -> Response<Body> {
+    let is_long = shared_bytes > WHOLE_LISTING_BYTES_MAX;
+    let mut of_values = None;
+    if is_long && is_memory_short(&room) {
+        of_values = room.for_message(Use::HugeResponse, shared_bytes).await;
     }
-    Ok(bytes.into())
+    let of_keys = room.for_message(Use::Keys, own_bytes).await;
+
+    form.answer_from_task(room, move |outgoing| {
+        Box::pin(async move {
+            let _of_keys = of_keys;
+            tokio::select! {
+                written = write(outgoing) => written,
+                lack = keep_values(&outgoing.room, shared_bytes, of_values), if is_long => Err(lack),
+            }
+        })
+    })
+}
+
+/// Holds room for values of so many bytes once the node is short of memory. Returns only if there is none.
+async fn keep_values(room: &Room, bytes: usize, mut taken: Option<Taken>) -> Status {
+    while taken.is_none() {
+        sleep(MEMORY_POLL).await;
+        if is_memory_short(room) {
+            let Ok(granted) = timeout(MEMORY_POLL, room.for_message(Use::HugeResponse, bytes)).await else {
+                let reason =
+                    "this node is short of memory, and its clients are reading too many long responses";
+                return Status::own(Code::Unavailable, reason);
+            };
+            taken = granted;
+        }
+    }
+    std::future::pending().await
+}
+
+fn is_memory_short(room: &Room) -> bool {
+    room.shared.gateway.memory_level() != MemoryLevel::Normal
 }

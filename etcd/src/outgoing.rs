@@ -3,21 +3,26 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
+use vaylix_access::BoxFuture;
 use vaylix_http::grpc;
 
-use crate::room::{Room, Taken, Use};
+use crate::limits::{SLICE_BYTES, SLICES_MAX};
+use crate::room::{Full, Grant, Room, Taken, Use};
 use crate::status::{Code, Result, Status};
 
 /// The header, or metadata of gRPC, with the [reason](Status::reason) of a refusal. Clients match etcd's
 /// messages whole.
 const REASON_HEADER: &str = "vaylix-reason";
+
+/// What surrounds each message of a stream in JSON.
+pub(crate) const LINE: [&str; 2] = ["{\"result\":", "}\n"];
 
 /// How messages are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +32,9 @@ pub(crate) enum Form {
 }
 
 /// A message that the server sends.
-pub(crate) trait Reply: prost::Message + Serialize {}
+pub(crate) trait Reply: prost::Message + Serialize + 'static {}
 
-impl<T: prost::Message + Serialize> Reply for T {}
+impl<T: prost::Message + Serialize + 'static> Reply for T {}
 
 /// What answers a call.
 pub(crate) trait Respond {
@@ -39,27 +44,62 @@ pub(crate) trait Respond {
 
 impl<T: Reply> Respond for T {
     async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
-        Ok(form.answer(form.encode(&room, &self, false).await?))
+        let len = self.encoded_len();
+        let taken = if room.is_huge(len) {
+            Ok(Box::pin(room.for_message(Use::HugeResponse, len)).await)
+        } else {
+            room.try_for_response(len)
+        };
+        match taken {
+            Ok(taken) => form.answer_whole(&room, &self, len, taken),
+            Err(Full) => Ok(form.answer_from_task(room, move |outgoing| {
+                Box::pin(async move { outgoing.write(len, || form.encode(&self, len, false)).await })
+            })),
+        }
     }
 }
 
 impl Form {
-    /// The bytes of a message, once there is room for them. In JSON those of a stream are lines.
-    pub(crate) async fn encode(self, room: &Room, message: &impl Reply, is_streamed: bool) -> Result<Bytes> {
-        let len = message.encoded_len();
-        room.shared.metrics.count_sent(len);
-        let room = room.for_message(Use::Response, len).await;
+    /// The bytes of a message that has `len` bytes in protobuf. In JSON those of a stream are lines.
+    fn encode(self, message: &impl Reply, len: usize, is_streamed: bool) -> Result<Bytes> {
         let mut bytes = Vec::with_capacity(grpc::PREFIX_LEN + len);
         if self == Self::Grpc {
             bytes.extend(grpc::prefix(len).map_err(internal)?);
             message.encode(&mut bytes).map_err(internal)?;
         } else {
-            let (before, after) = if is_streamed { ("{\"result\":", "}\n") } else { ("", "") };
+            let [before, after] = if is_streamed { LINE } else { [""; 2] };
             bytes.extend(before.bytes());
             serde_json::to_writer(&mut bytes, message).map_err(internal)?;
             bytes.extend(after.bytes());
         }
-        Ok(holding(room, bytes))
+        Ok(bytes.into())
+    }
+
+    /// The response with a message of `len` bytes in protobuf, which has its room.
+    pub(crate) fn answer_whole(
+        self,
+        room: &Room,
+        message: &impl Reply,
+        len: usize,
+        taken: Option<Taken>,
+    ) -> Result<Response<Body>> {
+        room.shared.metrics.count_sent(len);
+        Ok(self.answer(holding(taken, self.encode(message, len, false)?)))
+    }
+
+    /// The response with one message, which a task writes while the client reads it. An error breaks it off.
+    pub(crate) fn answer_from_task(
+        self,
+        room: Room,
+        write: impl FnOnce(&Outgoing) -> BoxFuture<'_, Result<()>> + Send + 'static,
+    ) -> Response<Body> {
+        let (Messages { mut receiver, .. }, outgoing) = self.stream(room);
+        vaylix_fairness::spawn(async move { outgoing.run(write(&outgoing)).await });
+        let bytes = stream::poll_fn(move |context| receiver.poll_recv(context));
+        match self {
+            Self::Grpc => grpc::stream(bytes.map_err(|status| grpc_status(&status))),
+            Self::Json => json_response(Body::from_stream(bytes.map_err(|status| status.message))),
+        }
     }
 
     /// The response with the one message of a call.
@@ -118,17 +158,16 @@ impl Messages {
 
 /// Writes the messages of a stream. The stream ends when this is dropped.
 pub(crate) struct Outgoing {
-    room: Room,
+    pub(crate) room: Room,
     form: Form,
     sender: mpsc::Sender<Result<Bytes>>,
 }
 
 impl Outgoing {
-    /// Waits until the client has taken the message before.
+    /// Waits until the client has taken the message before. Dropping the future can leave a long message incomplete.
     pub(crate) async fn send(&self, message: &impl Reply) -> Result<()> {
-        let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
-        place.send(Ok(self.form.encode(&self.room, message, true).await?));
-        Ok(())
+        let len = message.encoded_len();
+        self.write(len, || self.form.encode(message, len, true)).await
     }
 
     /// Whether [`send_encoded`](Self::send_encoded) can be used.
@@ -138,14 +177,53 @@ impl Outgoing {
 
     /// As [`send`](Self::send), for `count` messages of gRPC with their prefixes.
     pub(crate) async fn send_encoded(&self, messages: Vec<u8>, count: usize) -> Result<()> {
-        let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
-        self.room.shared.metrics.count_sent(messages.len() - count * grpc::PREFIX_LEN);
-        let room = self.room.for_message(Use::Response, messages.len()).await;
-        place.send(Ok(holding(room, messages)));
-        Ok(())
+        let messages = Bytes::from(messages);
+        self.write(messages.len() - count * grpc::PREFIX_LEN, || Ok(messages.clone())).await
     }
 
-    /// Waits for the same, so that the next message need not be in memory meanwhile.
+    /// Sends what `encode` returns, which has `len` bytes in protobuf. Without room, this calls it again for each slice,
+    /// so that the rest takes no memory while the client reads.
+    pub(crate) async fn write(&self, len: usize, encode: impl Fn() -> Result<Bytes>) -> Result<()> {
+        self.room.shared.metrics.count_sent(len);
+        let mut sent_len = 0;
+        loop {
+            let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
+            let grant = match self.room.try_for_response(len) {
+                Ok(taken) => Grant::Whole(taken),
+                Err(Full) => Box::pin(self.room.for_response(len)).await,
+            };
+
+            let mut bytes = encode()?;
+            let slice_len = bytes.len().div_ceil(len.div_ceil(SLICE_BYTES).clamp(1, SLICES_MAX));
+            bytes.advance(sent_len);
+            match grant {
+                Grant::Whole(taken) => {
+                    place.send(Ok(holding(taken, bytes)));
+                    return Ok(());
+                }
+                Grant::Slice(permit) => {
+                    let slice = Bytes::copy_from_slice(&bytes[..slice_len.min(bytes.len())]);
+                    place.send(Ok(holding(Some(permit), slice)));
+                    if bytes.len() <= slice_len {
+                        return Ok(());
+                    }
+                    sent_len += slice_len;
+                }
+            }
+        }
+    }
+
+    /// As [`write`](Self::write), if that takes no waiting. Returns whether it has sent the bytes.
+    pub(crate) fn try_write(&self, len: usize, encode: impl FnOnce() -> Result<Bytes>) -> Result<bool> {
+        let (Ok(place), Ok(taken)) = (self.sender.try_reserve(), self.room.try_for_response(len)) else {
+            return Ok(false);
+        };
+        self.room.shared.metrics.count_sent(len);
+        place.send(Ok(holding(taken, encode()?)));
+        Ok(true)
+    }
+
+    /// Waits until the client has taken the message before, so that the next message need not be in memory meanwhile.
     pub(crate) async fn wait_until_taken(&self) -> Result<()> {
         self.sender.reserve().await.map(drop).map_err(|_| Status::STOPPED)
     }
@@ -162,20 +240,20 @@ impl Outgoing {
     }
 }
 
-fn holding(room: Option<Taken>, bytes: Vec<u8>) -> Bytes {
+fn holding(room: Option<impl Send + 'static>, bytes: Bytes) -> Bytes {
     match room {
         Some(room) => Bytes::from_owner(Large { bytes, _room: room }),
-        None => bytes.into(),
+        None => bytes,
     }
 }
 
 /// A message that holds its room until it has been sent.
-struct Large {
-    bytes: Vec<u8>,
-    _room: Taken,
+struct Large<R> {
+    bytes: Bytes,
+    _room: R,
 }
 
-impl AsRef<[u8]> for Large {
+impl<R> AsRef<[u8]> for Large<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -6,8 +6,10 @@ use vaylix_etcd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamRe
 use crate::checks;
 use crate::incoming::Incoming;
 use crate::kv::key_value;
+use crate::limits::{SLICE_BYTES, STREAM_PART_BYTES};
 use crate::outgoing::Outgoing;
 use crate::request::Request;
+use crate::room::Taken;
 use crate::status::{Result, Status};
 
 pub(crate) async fn range_stream(
@@ -32,10 +34,13 @@ pub(crate) async fn range_stream(
         request.origin.shared.etcd.begin_range(&mut request.caller, range, is_serializable, turn).await?;
     drop(counting);
     loop {
-        // In this order, a client that does not read holds no turn, and no part outside of its room.
+        // In this order, a client that does not read holds no turn of its user, and only small parts outside of its room.
         outgoing.wait_until_taken().await?;
-        let _turn = room.for_long_read().await;
-        let keys = request.origin.shared.etcd.next_part(&mut request.caller, &mut parts).await?;
+        let turn = room.for_long_read().await;
+        let has_room = room.try_for_response(STREAM_PART_BYTES).is_ok();
+        let bytes_max = if has_room { STREAM_PART_BYTES } else { SLICE_BYTES };
+        let keys = request.origin.shared.etcd.next_part(&mut request.caller, &mut parts, bytes_max).await?;
+        let _turn = turn.map(Taken::of_connection);
         let mut part =
             RangeResponse { kvs: keys.into_iter().map(key_value).collect(), ..RangeResponse::default() };
         if parts.has_ended() {

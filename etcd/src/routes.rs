@@ -238,8 +238,16 @@ async fn serve(
             request => request?,
         };
         let user = request.claim_connection()?;
-        let limit = if WAITING.contains(&method.grpc) { &shared.waits } else { &shared.calls };
-        Ok((method, request, Some(limit.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
+        let permit = if WAITING.contains(&method.grpc) {
+            shared.waits.acquire(user).ok()
+        } else {
+            shared
+                .calls
+                .acquire(user)
+                .ok()
+                .or_else(|| shared.calls.borrow(user, &request.room().connection.place))
+        };
+        Ok((method, request, Some(permit.ok_or(Status::TOO_MANY_REQUESTS)?)))
     };
     let (method, request, permit) = match admitted.await {
         Ok(admitted) => admitted,

@@ -206,7 +206,7 @@ impl Stream<'_> {
                 WatchResponse { cancel_reason: Status::DENIED.as_reason(), ..self.ended(id) }
             }
         };
-        self.outgoing.send(&response).await
+        self.outgoing.send_events(response).await
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {

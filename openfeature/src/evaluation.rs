@@ -89,7 +89,7 @@ pub(crate) async fn answer(
         let ready = stream::iter([Ok(Event::Ready.encode(codec))]);
         return Ok((form.stream(ready.chain(changes)), Some(permit)));
     }
-    let held = listener.response_permit(&caller)?;
+    let held = listener.response_permit(connection, &caller)?;
     let Question { flag, context } = Question::decode(codec, message, kind.is_some())?;
     let context = Context::new(context).map_err(invalid)?;
     let may_lack_value = path.service == V2;
@@ -99,7 +99,7 @@ pub(crate) async fn answer(
     };
     Ok(match listener.flags.evaluator(&mut caller, set).await?.run(evaluate).await? {
         Ok(message) => {
-            let permit = listener.sized_permit(held, &caller, message.len())?;
+            let permit = listener.sized_permit(held, connection, &caller, message.len())?;
             (form.answer(message), Some(permit))
         }
         Err(failure) => (form.refusal(&failure), None),

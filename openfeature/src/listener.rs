@@ -129,6 +129,10 @@ impl Service for Listener {
         self.flags.is_serving()
     }
 
+    fn stalled(&self) -> impl Future<Output = ()> + Send {
+        self.gateway.stall_changed(false)
+    }
+
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         let accepted =
             Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)));

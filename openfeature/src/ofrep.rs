@@ -94,7 +94,7 @@ async fn evaluate(
     body: Bytes,
 ) -> Result<Answer, ErrorReply> {
     let Login { mut caller, set, .. } = listener.identify(connection, &head.headers, "").await?;
-    let held = listener.response_permit(&caller)?;
+    let held = listener.response_permit(connection, &caller)?;
     if let Some(revision) = events::announced_revision(head.uri.query()) {
         listener.flags.await_revision(revision).await;
     }
@@ -114,7 +114,7 @@ async fn evaluate(
     let (mut response, held) = if tag.as_ref().is_some_and(|tag| is_known(&head.headers, tag)) {
         (without_body(StatusCode::NOT_MODIFIED), held)
     } else {
-        let held = listener.sized_permit(held, &caller, json.len())?;
+        let held = listener.sized_permit(held, connection, &caller, json.len())?;
         (response(status, json), held)
     };
     if let Some(Ok(tag)) = tag.map(HeaderValue::try_from) {

@@ -17,8 +17,6 @@ use vaylix_proto::{Code, Credential, ErrorReply, Text};
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
 use crate::listener::{Connection, Listener};
 
-const TOO_MANY_RESPONSES: &str = "too many responses are waiting to be read by clients";
-
 /// Who asks, and for which set.
 pub(crate) struct Login<'r> {
     pub(crate) caller: Caller,
@@ -27,14 +25,9 @@ pub(crate) struct Login<'r> {
     pub(crate) has_token_in_selector: bool,
 }
 
-/// A permit for the user of a client; `reason` is for the client if there is none.
-pub(crate) fn permit(
-    limit: &ShareLimit<Text>,
-    client: &ClientContext,
-    reason: &str,
-) -> Result<Permit, ErrorReply> {
-    let user = client.identity().ok_or_else(errors::login_required)?.user();
-    limit.acquire(user.clone()).map_err(|_| busy(reason))
+/// The user of a client, as the owner of permits.
+pub(crate) fn owner(client: &ClientContext) -> Result<&Text, ErrorReply> {
+    Ok(client.identity().ok_or_else(errors::login_required)?.user())
 }
 
 impl Connection {
@@ -42,6 +35,12 @@ impl Connection {
     pub(crate) fn claim(&self, client: &ClientContext) -> Result<(), ErrorReply> {
         let claim = claim_of(client.identity().ok_or_else(errors::login_required)?);
         self.place.claim(claim).map_err(|_| busy("too many connections; see --flags-max-connections"))
+    }
+
+    fn response_permit(&self, limit: &ShareLimit<Text>, caller: &Caller) -> Result<Permit, ErrorReply> {
+        let user = owner(caller.client())?;
+        let permit = limit.acquire(user.clone()).ok().or_else(|| limit.borrow(user.clone(), &self.place));
+        permit.ok_or_else(|| busy("too many responses are waiting to be read by clients"))
     }
 }
 
@@ -66,19 +65,26 @@ impl Listener {
     }
 
     /// The permit for a result, before the evaluation.
-    pub(crate) fn response_permit(&self, caller: &Caller) -> Result<Permit, ErrorReply> {
-        permit(&self.responses, caller.client(), TOO_MANY_RESPONSES)
+    pub(crate) fn response_permit(
+        &self,
+        connection: &Connection,
+        caller: &Caller,
+    ) -> Result<Permit, ErrorReply> {
+        connection.response_permit(&self.responses, caller)
     }
 
     /// The permit for a result of `len` bytes, in exchange for that one.
     pub(crate) fn sized_permit(
         &self,
         held: Permit,
+        connection: &Connection,
         caller: &Caller,
         len: usize,
     ) -> Result<Permit, ErrorReply> {
         if len > LARGE_RESPONSE_BYTES {
-            permit(&self.large_responses, caller.client(), TOO_MANY_RESPONSES)
+            // First, because a connection can borrow only one permit.
+            drop(held);
+            connection.response_permit(&self.large_responses, caller)
         } else {
             Ok(held)
         }

@@ -9,11 +9,12 @@ use vaylix_proto::ErrorReply;
 
 use crate::limits::SILENCE_MAX;
 use crate::listener::Listener;
-use crate::request::permit;
+use crate::request::owner;
 
 impl Listener {
     pub(crate) fn stream_permit(&self, client: &ClientContext) -> Result<Permit, ErrorReply> {
-        permit(&self.streams, client, "too many streams; see --flags-max-connections")
+        let permit = self.streams.acquire(owner(client)?.clone());
+        permit.map_err(|_| errors::busy("too many streams; see --flags-max-connections"))
     }
 
     /// What `next` takes from a source. The last item is an error: some providers do not open a stream again that has

@@ -10,9 +10,6 @@ use vaylix_proto::OperationKind;
 use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
 use crate::core::Caller;
 
-/// The size limit of the keys and values of one part. A single key may exceed the limit.
-const PART_BYTES_MAX: usize = 1 << 20;
-
 /// A range that was authorized and audited.
 pub struct RangeParts {
     /// The unread part of the range. Its `limit` is the number of keys left.
@@ -56,11 +53,13 @@ impl Etcd {
         })
     }
 
-    /// The next keys of a range, if the user may still read them.
+    /// The next keys of a range, if the user may still read them. They have at most `bytes_max` bytes with their
+    /// values, unless a single key has more.
     pub fn next_part<'a>(
         &'a self,
         caller: &'a mut Caller,
         parts: &'a mut RangeParts,
+        bytes_max: usize,
     ) -> BoxFuture<'a, Result<Vec<KeyValue>, Error>> {
         Box::pin(async move {
             if parts.has_ended() {
@@ -70,7 +69,7 @@ impl Etcd {
             rights::check_txn(caller.logged_in()?, &Txn::of(Step::Range(parts.rest.clone())))?;
             let rest = parts.rest.clone();
             let reader = self.gateway.reader.clone();
-            let read = move || reader.root().first_of_range(&rest, reader.history(), PART_BYTES_MAX);
+            let read = move || reader.root().first_of_range(&rest, reader.history(), bytes_max);
             let keys = self.gateway.long_reads.run(read).await?.map_err(refusal)?;
             // Counted keys can be missing only if the state of this node was replaced.
             let last = keys.last().ok_or(Refusal::Compacted)?;

@@ -297,6 +297,7 @@ impl SpanWatches {
         let subject = Subject { span: copied(&subject.span), ..subject };
         let interest = Interest {
             user: identity.user().clone(),
+            connection: self.caller.client.connection_id(),
             span: subject.span.clone(),
             filter: None,
             tag: id,

@@ -318,7 +318,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // A write has happened, so its answer cannot be refused.
         let is_write = answer.revision().is_some();
         if shares_memory || is_write || self.server.rooms.waiting_copies.try_take(1, &mut place) {
-            let taken = self.wait_for_room(self.server.rooms.answers.take(len)).await?;
+            let taken = self.wait_for_room(self.server.rooms.answers.for_len(len).take(len)).await?;
             self.replies.outbox().keep_room(taken);
         } else {
             answer.replace(errors::busy("other sessions of this user have not read their responses"));
@@ -790,7 +790,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let outbox = self.replies.outbox();
         let holds_scarce_memory = outbox.holds_scarce_room()
             || outbox.has_backlog() && self.server.gateway.memory_level() == MemoryLevel::Full;
-        let stall_max = if holds_scarce_memory { FULL_MEMORY_STALL_MAX } else { WRITE_STALL_MAX };
+        let stall_max = if holds_scarce_memory {
+            FULL_MEMORY_STALL_MAX
+        } else {
+            WRITE_STALL_MAX + outbox.read_pause_max()
+        };
         if outbox.stalled_for(now) >= stall_max { Err(End::Stalled) } else { Ok(()) }
     }
 

@@ -27,6 +27,10 @@ pub(crate) const REPLY_BYTES_LOW: usize = 16 * 1024;
 /// A request or an answer above this size waits for room among such messages of its user.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
 
+/// Answers above this size have their own room. A slow reader holds it for long, and no answer with one value of the
+/// default size limit waits for it.
+pub(crate) const LONG_ANSWER_BYTES: usize = 2 * 1024 * 1024;
+
 /// Lists and pages of one user that wait for such room. Each has its own copy of the keys.
 pub(crate) const COPIED_ANSWERS_WAITING_MAX: u32 = 16;
 
@@ -55,12 +59,12 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// The interval of a connection's housekeeping: it shrinks buffers, and detects idle clients and stalled readers.
 pub(crate) const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 
-/// A connection whose client accepts no data during this time is closed. So is one that stops within a large
-/// request.
+/// A connection whose client accepts no data during this time, beyond the
+/// [pause](vaylix_fairness::read_pause_max) of a slow reader, is closed. So is one that stops within a large request.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// How long a client may accept none of a backlog of answers while the memory is full, or the room of its
-/// user: each can take a frame, and no delete frees it.
+/// How long a client may accept none of a backlog of answers while the memory is full, or while another session
+/// waits for its room: each can take a frame, and no delete frees it.
 pub(crate) const FULL_MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a connection that is being closed waits for its peer to close too, so that the last replies are

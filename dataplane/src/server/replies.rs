@@ -19,11 +19,11 @@ use vaylix_proto::watch::PushFrame;
 use vaylix_proto::{ErrorReply, Text};
 
 use super::limits::{
-    ANSWER_OVERHEAD_BYTES, IN_FLIGHT_BYTES_MAX, PUSHED_BYTES_HIGH, READ_BYTES_MAX, REPLY_BYTES_HIGH,
-    REPLY_BYTES_LOW, WRITES_IN_FLIGHT_MAX,
+    ANSWER_OVERHEAD_BYTES, IN_FLIGHT_BYTES_MAX, LARGE_MESSAGE_BYTES, PUSHED_BYTES_HIGH, READ_BYTES_MAX,
+    REPLY_BYTES_HIGH, REPLY_BYTES_LOW, WRITES_IN_FLIGHT_MAX,
 };
 use super::reply_len::{PREFIX_LEN, body_len};
-use super::room::{Room, Taken};
+use super::room::{AnswerRooms, Taken};
 
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
@@ -49,13 +49,15 @@ pub(crate) struct Outbox {
     read_revision: Option<u64>,
     encoder: FrameEncoder,
     encoded: BytesMut,
-    room: Room,
-    /// What `encoded` has of the room of its user, until all of it has been sent.
+    room: AnswerRooms,
+    /// What `encoded` has of the room of its user, until most of it has been sent.
     taken: Taken,
     /// The socket has taken bytes that it may still hold back.
     is_unflushed: bool,
     /// Since when the socket has taken nothing although there is something to take.
     stalled_since: Option<Instant>,
+    /// All that the socket has taken.
+    sent_bytes: u64,
 }
 
 /// Not even a short error reply fits in the frames that the client accepts.
@@ -70,7 +72,7 @@ impl Replies {
         compression: Compression,
         max_frame_len: u32,
         read_revision: Option<u64>,
-        room: Room,
+        room: AnswerRooms,
     ) -> Self {
         let outbox = Outbox {
             compression,
@@ -82,6 +84,7 @@ impl Replies {
             taken: Taken::default(),
             is_unflushed: false,
             stalled_since: None,
+            sent_bytes: 0,
         };
         Self { outbox, writes: Pipeline::default(), waiting: VecDeque::new(), waiting_bytes: 0 }
     }
@@ -150,7 +153,9 @@ impl Replies {
     pub(crate) fn shrink(&mut self) {
         if self.is_done() {
             let Outbox { compression, max_frame_len, read_revision, ref room, .. } = self.outbox;
+            let sent_bytes = self.outbox.sent_bytes;
             *self = Self::new(compression, max_frame_len, read_revision, room.clone());
+            self.outbox.sent_bytes = sent_bytes;
         }
     }
 }
@@ -179,13 +184,13 @@ impl Outbox {
     /// With that room, a connection can answer a whole pipeline in one write.
     fn take_room_for_backlog(&mut self) {
         if self.encoded.len() >= REPLY_BYTES_LOW && self.taken.is_empty() {
-            self.room.try_take(REPLY_BYTES_HIGH.max(self.encoded.len()), &mut self.taken);
+            self.room.short.try_take(REPLY_BYTES_HIGH.max(self.encoded.len()), &mut self.taken);
         }
     }
 
     /// Takes room for an answer of `len` bytes, if its user has that now.
     pub(crate) fn try_take_room(&mut self, len: usize) -> bool {
-        self.room.try_take(len, &mut self.taken)
+        self.room.for_len(len).try_take(len, &mut self.taken)
     }
 
     /// Keeps room that the connection has waited for. Earlier answers may have been sent meanwhile.
@@ -193,9 +198,23 @@ impl Outbox {
         self.taken.add(taken);
     }
 
-    /// Whether it holds unsent answers while its user has no room for more.
+    /// Releases the room and the buffer of answers that have been sent. The buffer of a slow reader with a pipeline or
+    /// a watch may never be empty.
+    fn release_sent(&mut self) {
+        if self.encoded.len() < REPLY_BYTES_HIGH && self.taken.amount() > 2 * REPLY_BYTES_HIGH {
+            self.encoded = BytesMut::from(&*self.encoded);
+            self.taken.release();
+            self.take_room_for_backlog();
+        }
+    }
+
+    /// Whether it holds room that a session waits for, or large frames of watches that its user has no room for.
     pub(crate) fn holds_scarce_room(&self) -> bool {
-        self.encoded.len() >= REPLY_BYTES_LOW && self.room.lacks(REPLY_BYTES_HIGH)
+        let AnswerRooms { short, long } = &self.room;
+        let exceeds_room = self.encoded.len() > self.taken.amount() + PUSHED_BYTES_HIGH + LARGE_MESSAGE_BYTES;
+        short.is_wanted(&self.taken)
+            || long.is_wanted(&self.taken)
+            || exceeds_room && short.lacks(REPLY_BYTES_HIGH)
     }
 
     /// Encodes a frame that no request waits for.
@@ -249,6 +268,11 @@ impl Outbox {
         self.stalled_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
+    /// How long that can last although the client reads steadily.
+    pub(crate) fn read_pause_max(&self) -> Duration {
+        vaylix_fairness::read_pause_max(self.sent_bytes)
+    }
+
     /// Sends what the socket takes; ready when everything has been sent.
     pub(crate) fn poll_send<S>(&mut self, stream: &mut S, context: &mut Context<'_>) -> Poll<io::Result<()>>
     where
@@ -258,6 +282,7 @@ impl Outbox {
         let poll = self.poll_write(stream, context);
         if poll.is_ready() || self.encoded.len() < before {
             self.stalled_since = None;
+            self.release_sent();
         } else if self.stalled_since.is_none() {
             self.stalled_since = Some(Instant::now());
         }
@@ -274,6 +299,7 @@ impl Outbox {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.encoded.advance(sent);
+            self.sent_bytes += sent as u64;
             self.is_unflushed = true;
         }
         self.taken.release();
@@ -283,5 +309,50 @@ impl Outbox {
         ready!(Pin::new(stream).poll_flush(context))?;
         self.is_unflushed = false;
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+    use crate::server::room::UserRooms;
+
+    const ROOM_BYTES: u32 = 16 << 20;
+    const ANSWER_BYTES: usize = 8 << 20;
+
+    fn outbox(rooms: &UserRooms) -> Outbox {
+        Replies::new(Compression::None, ROOM_BYTES, None, rooms.answers.clone()).outbox
+    }
+
+    fn with_unread(rooms: &UserRooms, len: usize) -> Outbox {
+        let mut outbox = outbox(rooms);
+        assert!(outbox.try_take_room(len));
+        outbox.encoded.resize(len, 0);
+        outbox
+    }
+
+    #[tokio::test]
+    async fn long_answers_delay_no_single_value_and_are_scarce_only_while_a_session_waits() {
+        let rooms = UserRooms::new(ROOM_BYTES);
+        let slow = [(); 2].map(|()| with_unread(&rooms, ANSWER_BYTES));
+        let single = with_unread(&rooms, 1536 * 1024);
+        assert!(!slow[0].holds_scarce_room());
+
+        let waiting = rooms.answers.for_len(ANSWER_BYTES).take(ANSWER_BYTES);
+        assert!(slow[0].holds_scarce_room() && !single.holds_scarce_room());
+        drop(waiting);
+        assert!(!slow[0].holds_scarce_room());
+    }
+
+    #[tokio::test]
+    async fn a_connection_whose_buffer_is_never_empty_releases_the_room_of_what_it_has_sent() {
+        let rooms = UserRooms::new(ROOM_BYTES);
+        let mut slow = with_unread(&rooms, ANSWER_BYTES);
+        let (mut socket, _client) = tokio::io::duplex(ANSWER_BYTES - 1000);
+        assert!(slow.poll_send(&mut socket, &mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(slow.encoded.len(), 1000);
+        assert!(outbox(&rooms).try_take_room(ROOM_BYTES as usize));
     }
 }

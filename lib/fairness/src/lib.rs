@@ -24,7 +24,7 @@ mod user;
 pub use by_user::Rooms;
 pub use connections::{Connections, Evicted, NoPlace};
 pub use holders::{Claim, oldest_of_most_frequent};
-pub use probed_socket::ProbedSocket;
+pub use probed_socket::{ProbedSocket, READ_BYTES_PER_SECOND_MIN, Reset, read_pause_max};
 pub use rate_limit::{Bucket, Buckets, Rate};
 pub use ready_tasks::after_ready_tasks;
 pub use turns::{Turns, current, inherit, spawn, work_for};

@@ -6,6 +6,8 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,6 +19,21 @@ use tokio::time::{Sleep, sleep};
 /// The pause between retries of a blocked write. It is well below the shortest write timeout of any listener.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The slowest reader that is never taken for a stopped one.
+pub const READ_BYTES_PER_SECOND_MIN: u32 = 16 * 1024;
+
+/// Linux reopens the window of a full socket once a sixteenth of its receive buffer is free. This allows for twice that.
+const REOPENING_DIVISOR: u64 = 8;
+
+const READ_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// How long the socket of a steady reader may accept nothing after it has accepted `sent_bytes` in all. Its receive
+/// buffer grows while it reads fast, but never holds more than that.
+#[must_use]
+pub fn read_pause_max(sent_bytes: u64) -> Duration {
+    (Duration::from_secs(sent_bytes / REOPENING_DIVISOR) / READ_BYTES_PER_SECOND_MIN).min(READ_PAUSE_MAX)
+}
+
 /// A connection whose blocked writes continue soon after the client has made room, however little.
 #[derive(Debug)]
 pub struct ProbedSocket {
@@ -26,13 +43,33 @@ pub struct ProbedSocket {
     /// Whether the last probe succeeded. Probes then continue without a pause until the socket is full, so that old
     /// room does not count as new progress later.
     has_room: bool,
+    reset: Option<Reset>,
+}
+
+/// Makes a [`ProbedSocket`] end with a reset. Unlike the end of its data, a reset does not wait until the client has
+/// acknowledged earlier data.
+#[derive(Clone, Debug, Default)]
+pub struct Reset(Arc<AtomicBool>);
+
+impl Reset {
+    /// The socket resets its connection when it is dropped, and discards what it has not sent.
+    pub fn arm(&self) {
+        self.0.store(true, Ordering::Release);
+    }
 }
 
 impl ProbedSocket {
     /// Wraps an accepted connection.
     #[must_use]
     pub fn new(stream: TcpStream) -> Self {
-        Self { stream, next_probe: None, has_room: false }
+        Self { stream, next_probe: None, has_room: false, reset: None }
+    }
+
+    /// Lets `reset` decide how the connection ends.
+    #[must_use]
+    pub fn with_reset(mut self, reset: Reset) -> Self {
+        self.reset = Some(reset);
+        self
     }
 
     /// The connection, for its options.
@@ -67,6 +104,15 @@ impl ProbedSocket {
             if probed != Err(Errno::AGAIN) {
                 return Poll::Ready(Ok(probed?));
             }
+        }
+    }
+}
+
+impl Drop for ProbedSocket {
+    fn drop(&mut self) {
+        if self.reset.as_ref().is_some_and(|reset| reset.0.load(Ordering::Acquire)) {
+            // This fails only for a connection that has ended already.
+            drop(self.stream.set_zero_linger());
         }
     }
 }

@@ -4,13 +4,14 @@
 //! timeout could be over.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::authority::PREFACE;
-use crate::limits::Limits;
+use crate::limits::{Limits, REACTION_TIME_MAX};
 
 /// The activity of a connection.
 pub(crate) struct Activity {
@@ -18,14 +19,16 @@ pub(crate) struct Activity {
     evicted: Notify,
     /// Notified when the last request in progress has ended.
     finished: Notify,
+    /// Whether the client has sent anything since it was dismissed.
+    has_reacted: AtomicBool,
 }
 
 struct State {
     in_progress: usize,
     /// Of these, responses that wait until the client reads more of them.
     unread: usize,
-    /// Whether a write waits for the client. With HTTP/1.1, its request may have ended already.
-    is_write_blocked: bool,
+    /// The timeout of a write that waits for the client. With HTTP/1.1, its request may have ended already.
+    write_deadline: Option<Instant>,
     /// Whether it has ever had a request.
     has_begun: bool,
     /// Whether the client has sent the preface of HTTP/2.
@@ -33,6 +36,8 @@ struct State {
     is_evicted: bool,
     /// Whether the certificate of its client is the reason.
     has_lapsed: bool,
+    /// Whether the reason is that the service sends its clients to other servers.
+    is_dismissed: bool,
     /// Time of the last change that left the server nothing to do, or of the client's last progress in reading.
     since: Instant,
     /// The latest end of a response's [grace](crate::read_grace).
@@ -52,16 +57,22 @@ impl Default for Activity {
         let state = State {
             in_progress: 0,
             unread: 0,
-            is_write_blocked: false,
+            write_deadline: None,
             has_begun: false,
             is_http2: false,
             is_evicted: false,
             has_lapsed: false,
+            is_dismissed: false,
             since: Instant::now(),
             grace_end: Instant::now(),
             last_progress: None,
         };
-        Self { state: Mutex::new(state), evicted: Notify::new(), finished: Notify::new() }
+        Self {
+            state: Mutex::new(state),
+            evicted: Notify::new(),
+            finished: Notify::new(),
+            has_reacted: AtomicBool::new(false),
+        }
     }
 }
 
@@ -75,7 +86,7 @@ impl Activity {
     /// Whether a response waits for the client to read it.
     pub(crate) fn is_sending(&self) -> bool {
         let state = self.state.lock();
-        state.unread > 0 || state.is_write_blocked
+        state.unread > 0 || state.write_deadline.is_some()
     }
 
     /// Closes the connection as soon as no request is in progress.
@@ -88,6 +99,27 @@ impl Activity {
     pub(crate) fn lapse(&self) {
         self.state.lock().has_lapsed = true;
         self.evict();
+    }
+
+    /// The same, because the service sends its clients to other servers.
+    pub(crate) fn dismiss(&self) {
+        self.has_reacted.store(false, Ordering::Relaxed);
+        self.state.lock().is_dismissed = true;
+        self.evict();
+    }
+
+    pub(crate) fn is_dismissed(&self) -> bool {
+        self.state.lock().is_dismissed
+    }
+
+    /// Returns if a dismissed client of HTTP/2 does not answer the ping that follows GOAWAY. A client of HTTP/1.1 owes
+    /// no answer.
+    pub(crate) async fn unreachable(&self) {
+        sleep(REACTION_TIME_MAX).await;
+        let is_pinged = self.is_dismissed() && self.state.lock().is_http2;
+        if !is_pinged || self.has_reacted.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
     }
 
     pub(crate) fn has_lapsed(&self) -> bool {
@@ -127,12 +159,14 @@ impl Activity {
         }
     }
 
-    /// A function that takes all bytes from the client, and notes whether they begin with the preface of HTTP/2.
-    pub(crate) fn detect_http2(self: &Arc<Self>) -> impl FnMut(&[u8]) + Send + use<> {
+    /// A function that takes all bytes from the client, and notes their arrival and whether they begin with the preface
+    /// of HTTP/2.
+    pub(crate) fn inspect_reads(self: &Arc<Self>) -> impl FnMut(&[u8]) + Send + use<> {
         let activity = Arc::clone(self);
         // `None` once the protocol is known.
         let mut missing = Some(PREFACE);
         move |bytes: &[u8]| {
+            activity.has_reacted.store(true, Ordering::Relaxed);
             let Some(expected) = missing else { return };
             if bytes.starts_with(expected) {
                 activity.state.lock().is_http2 = true;
@@ -152,16 +186,16 @@ impl Activity {
         InProgress { activity: Arc::clone(self), is_unread: false }
     }
 
-    /// Notes that a write waits for the client.
-    pub(crate) fn note_blocked_write(&self) {
-        self.state.lock().is_write_blocked = true;
+    /// Notes that a write waits for the client, until `deadline` at most.
+    pub(crate) fn note_blocked_write(&self, deadline: Instant) {
+        self.state.lock().write_deadline = Some(deadline);
     }
 
     /// Notes that a blocked write has continued. HTTP/1.1 takes a body of any size at once, so its request has ended
     /// long before a slow client has read the response.
     pub(crate) fn note_progress(&self) {
         let mut state = self.state.lock();
-        state.is_write_blocked = false;
+        state.write_deadline = None;
         if state.has_begun {
             state.since = Instant::now();
             state.last_progress = Some(state.since);
@@ -194,7 +228,7 @@ impl Activity {
             (0, true) => state.since + limits.idle_time_max,
             (0, false) => state.since + limits.handshake_time_max,
         };
-        state.is_idle().then_some(deadline)
+        state.is_idle().then_some(deadline.max(state.write_deadline.unwrap_or(deadline)))
     }
 
     /// Returns when the connection has timed out or was evicted.
@@ -253,7 +287,7 @@ mod tests {
 
     fn after_reading(bytes: &[u8], piece_len: usize) -> Arc<Activity> {
         let activity = Arc::new(Activity::default());
-        bytes.chunks(piece_len).for_each(activity.detect_http2());
+        bytes.chunks(piece_len).for_each(activity.inspect_reads());
         activity
     }
 

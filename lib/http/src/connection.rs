@@ -3,6 +3,9 @@
 //! Besides those of the requests it has three timeouts: the handshake (and then the head of the first request), the
 //! head of each further request, and idleness. HTTP/2 pings detect a client that is gone, [`WriteTimeout`] one that
 //! does not read. No timeout limits the total time of a response.
+//!
+//! A client that the service sends away gets the end of its responses and of the connection first. If it does not
+//! react, the connection is reset: behind a firewall that drops its acknowledgements, nothing else reaches it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,14 +20,14 @@ use http_body::Frame as BodyFrame;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_util::io::InspectReader;
-use vaylix_fairness::{ProbedSocket, User};
+use vaylix_fairness::{ProbedSocket, Reset, User};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::activity::{Activity, InProgress};
@@ -34,7 +37,7 @@ use crate::gathered::Gathered;
 use crate::grpc_gate;
 use crate::limits::{
     HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PIECE_BYTES, PING_INTERVAL,
-    PING_TIME_MAX, SEND_BUFFER_BYTES, UNSENT_BYTES_MAX, WHOLE_BYTES_MAX,
+    PING_TIME_MAX, REACTION_TIME_MAX, SEND_BUFFER_BYTES, UNSENT_BYTES_MAX, WHOLE_BYTES_MAX,
 };
 use crate::ping_timer::PingTimer;
 use crate::places::Place;
@@ -80,6 +83,8 @@ pub(crate) async fn serve_connection<S: Service>(
             service.report(Failure::Connection(peer, &error));
         }
     };
+    let reset = Reset::default();
+    let probed = |stream| ProbedSocket::new(stream).with_reset(reset.clone());
     let Some(tls) = tls else {
         let opening = async {
             grpc_gate::pass_plain(&stream, service).await;
@@ -89,13 +94,13 @@ pub(crate) async fn serve_connection<S: Service>(
         };
         if activity.unless_evicted(timeout_at(deadline, opening)).await.is_some_and(|opened| opened.is_ok()) {
             let conn = service.connect(client());
-            serve(ProbedSocket::new(stream), peer, conn, place, shared).await;
+            serve(probed(stream), &reset, peer, conn, place, shared).await;
         }
         return;
     };
     let mut was_held = false;
     let handshake = async {
-        let started = LazyConfigAcceptor::new(Acceptor::default(), ProbedSocket::new(stream)).await?;
+        let started = LazyConfigAcceptor::new(Acceptor::default(), probed(stream)).await?;
         if grpc_gate::offers_only_http2(&started.client_hello()) {
             was_held = !service.takes_grpc();
             grpc_gate::wait(service).await;
@@ -113,8 +118,8 @@ pub(crate) async fn serve_connection<S: Service>(
             }
             let certificates = session.peer_certificates().unwrap_or_default();
             let conn = service.connect(Client { certificates, ..client() });
-            let expiry = expiry(certificates.first().and_then(|own| vaylix_tls::not_after_ms(own)));
-            let mut served = Box::pin(serve(stream, peer, conn, place, shared));
+            let expiry = expiry(tls.borrow().connection_end_ms(certificates));
+            let mut served = Box::pin(serve(stream, &reset, peer, conn, place, shared));
             tokio::select! {
                 () = &mut served => return,
                 () = expiry => activity.lapse(),
@@ -151,6 +156,7 @@ async fn begins_as_http2(stream: &TcpStream, mut closing: watch::Receiver<bool>)
 
 async fn serve<S: Service>(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    reset: &Reset,
     peer: SocketAddr,
     conn: S::Connection,
     place: &Place,
@@ -173,7 +179,10 @@ async fn serve<S: Service>(
                     vaylix_fairness::work_for(User::at(forwarded.peer.ip()));
                     request.extensions_mut().insert(forwarded);
                 }
-                let (response, permit) = shared.service.handle(request, conn).await;
+                let (response, mut permit) = shared.service.handle(request, conn).await;
+                if let Some(permit) = &mut permit {
+                    permit.begin_response();
+                }
                 // With HTTP/1.1, the socket itself shows the client's progress.
                 let grace_max = if is_http2 { shared.limits.read_grace_max } else { Duration::ZERO };
                 let mut grace = ReadGrace::new(grace_max);
@@ -193,7 +202,7 @@ async fn serve<S: Service>(
         }
     });
     let builder = protocols(limits, activity);
-    let stream = InspectReader::new(stream, activity.detect_http2());
+    let stream = InspectReader::new(stream, activity.inspect_reads());
     let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
     let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max, Arc::clone(activity)));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));
@@ -225,12 +234,23 @@ async fn serve<S: Service>(
             tokio::select! {
                 ended = stream.drive(|context| connection.as_mut().poll(context)) => ended,
                 () = grace => Ok(()),
+                () = activity.unreachable() => return reset.arm(),
             }
         }
     };
+    if activity.is_dismissed() && timeout(REACTION_TIME_MAX, Box::pin(close(stream.clone()))).await.is_err() {
+        reset.arm();
+    }
     if let Err(error) = ended {
         shared.service.report(Failure::Connection(peer, &error));
     }
+}
+
+/// Ends the server's half of a connection, and returns when the client has ended its half.
+async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    // Either step fails if the client has gone already.
+    drop(stream.shutdown().await);
+    drop(tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
 }
 
 /// The settings of HTTP/1.1 and HTTP/2. The first bytes of a connection decide between them.

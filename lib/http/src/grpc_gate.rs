@@ -61,7 +61,9 @@ pub(crate) async fn closed(service: &impl Service) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     while service.takes_grpc() {
-        tokio::time::sleep(OPEN_POLL_INTERVAL).await;
+        if tokio::time::timeout(OPEN_POLL_INTERVAL, service.stalled()).await.is_ok() {
+            return;
+        }
     }
 }
 
@@ -100,12 +102,15 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use axum::body::Body;
+    use futures_util::FutureExt as _;
     use http::{Request, Response};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::sync::Notify;
     use tokio_rustls::rustls::server::Acceptor;
     use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, crypto};
 
     use super::*;
+    use crate::streams::tests::{HEADERS, SETTINGS, frame, next_frame};
     use crate::{Client, Failure, Limits, Permit, Settings, Socket};
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -114,6 +119,7 @@ mod tests {
     struct Gated {
         is_open: Arc<AtomicBool>,
         polls: Arc<AtomicU32>,
+        stall: Arc<Notify>,
     }
 
     impl Service for Gated {
@@ -122,6 +128,10 @@ mod tests {
         fn takes_grpc(&self) -> bool {
             self.polls.fetch_add(1, Ordering::Relaxed);
             self.is_open.load(Ordering::Relaxed)
+        }
+
+        async fn stalled(&self) {
+            self.stall.notified().await;
         }
 
         fn connect(&self, _: Client<'_>) {}
@@ -177,6 +187,49 @@ mod tests {
         grpc.read_u8().await.unwrap();
         is_open.store(false, Ordering::Relaxed);
         expect_end(grpc).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_closes_the_gate_without_a_poll() {
+        let service = Gated::default();
+        service.is_open.store(true, Ordering::Relaxed);
+        let mut closing = std::pin::pin!(closed(&service));
+        assert!(closing.as_mut().now_or_never().is_none());
+        service.is_open.store(false, Ordering::Relaxed);
+        service.stall.notify_one();
+        assert!(closing.now_or_never().is_some());
+    }
+
+    /// Only a reset leaves an error in a socket that sends nothing.
+    async fn expect_reset(stream: &TcpStream) {
+        let reset = async {
+            while stream.take_error().unwrap().is_none() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, reset).await.expect("the connection is reset");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_does_not_react_is_reset_after_the_orderly_end() {
+        const GOAWAY: u8 = 7;
+        let (address, is_open) = listen(8);
+        is_open.store(true, Ordering::Relaxed);
+        let mut grpc = connect_grpc(address).await;
+        let get = frame(HEADERS, 5, 1, &[0x82, 0x86, 0x84, 0x01, 1, b'a']);
+        grpc.write_all(&[frame(SETTINGS, 0, 0, &[]), get].concat()).await.unwrap();
+        while next_frame(&mut grpc).await.0 != HEADERS {}
+        let mut http1 = TcpStream::connect(address).await.unwrap();
+        http1.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+        http1.read_u8().await.unwrap();
+
+        is_open.store(false, Ordering::Relaxed);
+        expect_reset(&grpc).await;
+        expect_reset(&http1).await;
+        // Linux keeps what has arrived before a reset.
+        if cfg!(target_os = "linux") {
+            while next_frame(&mut grpc).await.0 != GOAWAY {}
+        }
     }
 
     #[tokio::test]

@@ -29,7 +29,7 @@ pub struct Limits {
     /// Whether a connection of HTTP/2 may be idle for any time, also before its first request. It still has to
     /// answer pings, and a full listener evicts it.
     pub keeps_idle_http2: bool,
-    /// Timeout of a write that makes no progress.
+    /// Timeout of a write that makes no progress, beyond the [pause](vaylix_fairness::read_pause_max) of a slow reader.
     pub write_stall_max: Duration,
     /// Timeout of a response of HTTP/2 of which the client takes nothing. It is longer than that of a ping:
     /// a frozen client loses its connection and repeats its calls, but Go's client gives up after a reset.
@@ -83,8 +83,13 @@ pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(20);
 /// it would time out behind a full send buffer of several megabytes.
 pub(crate) const UNSENT_BYTES_MAX: u32 = 256 * 1024;
 
-/// A client of HTTP/2 has time to read its buffer at this rate.
-pub(crate) const READ_BYTES_PER_SECOND_MIN: u32 = 16 * 1024;
+/// A download that shows no progress for this long may have stopped, or its client may be reading from a buffer. A full
+/// listener leaves one in so many places to such downloads.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(2);
+pub(crate) const PLACES_PER_SILENT_DOWNLOAD: usize = 4;
+
+/// How long a client that is sent away has to react before its connection is reset.
+pub(crate) const REACTION_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Fields in the head of an HTTP/1.1 request.
 pub(crate) const HEAD_FIELDS_MAX: usize = 64;

@@ -116,7 +116,7 @@ impl Socket {
                 biased;
                 () = &mut shutdown => break,
                 () = &mut gate_closed => {
-                    places.close_all();
+                    places.dismiss_all();
                     gate_closed.set(grpc_gate::closed(&shared.service));
                 }
                 Some(ended) = tasks.join_next() => {

@@ -6,11 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 pub use vaylix_fairness::NoPlace;
 use vaylix_fairness::{Claim, Connections, User};
 
 use crate::activity::Activity;
-use crate::limits::{IDLE_PROTECTION, Limits};
+use crate::limits::{IDLE_PROTECTION, Limits, PLACES_PER_SILENT_DOWNLOAD, SILENT_AFTER};
 
 /// The open connections.
 #[derive(Clone)]
@@ -29,11 +31,12 @@ impl Places {
             replaced.evict();
         }
         let holder = Mutex::new(Holder { user: User::at(address), claimed: None });
-        Place(Arc::new(Entry { places: self.clone(), id, activity, holder }))
+        let loan = Arc::new(Semaphore::new(1));
+        Place(Arc::new(Entry { places: self.clone(), id, activity, holder, loan }))
     }
 
-    pub(crate) fn close_all(&self) {
-        self.0.lock().iter().for_each(|activity| activity.evict());
+    pub(crate) fn dismiss_all(&self) {
+        self.0.lock().iter().for_each(|activity| activity.dismiss());
     }
 
     fn claim(&self, id: u64, claim: Claim) -> Result<(), NoPlace> {
@@ -48,12 +51,27 @@ impl Places {
 /// a while: it may only be between two requests.
 ///
 /// A download is not idle, however slow it is. One without a login is: no user's share limits such connections.
+/// A slow download cannot be told from a stopped one while it is silent, so those that are silent lose their places
+/// last, and only while they hold more than their share.
 fn longest_idle(table: &Table, claimant: User) -> Option<u64> {
-    let candidates = table.places().filter(|(id, activity)| !activity.is_sending() || !table.has_login(*id));
-    let idle = candidates.filter_map(|(id, activity)| Some((activity.idle_since()?, id)));
-    let unprotected =
-        idle.filter(|(since, id)| since.elapsed() > IDLE_PROTECTION || !table.user_has_fewer(*id, claimant));
-    unprotected.min().map(|(_, id)| id)
+    let (mut idle, mut silent) = (Vec::new(), Vec::new());
+    for (id, activity) in table.places() {
+        let Some(since) = activity.idle_since() else { continue };
+        if !activity.is_sending() || !table.has_login(id) {
+            idle.push((since, id));
+        } else if since.elapsed() >= SILENT_AFTER {
+            silent.push((since, id));
+        }
+    }
+    if silent.len() * PLACES_PER_SILENT_DOWNLOAD <= table.places().count() {
+        silent.clear();
+    }
+
+    let is_unprotected = |(since, id): &(Instant, u64)| {
+        since.elapsed() > IDLE_PROTECTION || !table.user_has_fewer(*id, claimant)
+    };
+    let longest = |candidates: Vec<_>| candidates.into_iter().filter(is_unprotected).min();
+    longest(idle).or_else(|| longest(silent)).map(|(_, id)| id)
 }
 
 /// A connection among those of its listener.
@@ -65,6 +83,8 @@ struct Entry {
     id: u64,
     activity: Arc<Activity>,
     holder: Mutex<Holder>,
+    /// Held by the one request of the connection that has [borrowed](crate::ShareLimit::borrow) its permit.
+    loan: Arc<Semaphore>,
 }
 
 struct Holder {
@@ -81,7 +101,7 @@ impl Place {
     /// The listener is full. The service refuses the request, and the listener then closes the connection.
     pub fn claim(&self, claim: Claim) -> Result<(), NoPlace> {
         vaylix_fairness::work_for(claim.user);
-        let Entry { places, id, activity, holder } = &*self.0;
+        let Entry { places, id, activity, holder, .. } = &*self.0;
         let mut holder = holder.lock();
         if holder.claimed == Some(Ok(())) && holder.user == claim.user {
             return Ok(());
@@ -99,6 +119,10 @@ impl Place {
     /// The user of the latest request with a login; before that, the client's address.
     pub(crate) fn user(&self) -> User {
         self.0.holder.lock().user
+    }
+
+    pub(crate) fn try_loan(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0.loan).try_acquire_owned().ok()
     }
 
     pub(crate) fn was_refused(&self) -> bool {
@@ -138,7 +162,6 @@ mod tests {
     use std::time::Duration;
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::time::Instant;
 
     use super::*;
     use crate::write_timeout::WriteTimeout;
@@ -171,7 +194,25 @@ mod tests {
         assert_eq!(places.0.lock().iter().count(), 0);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
+    async fn silent_downloads_keep_only_a_quarter_of_the_places() {
+        let places = Places::new(8);
+        let all: Vec<_> = (0..8).map(|id| connect(&places, id, "shop").unwrap()).collect();
+        let mut downloads: Vec<_> = all.iter().map(|place| place.activity().begin()).collect();
+        for download in &mut downloads {
+            download.wait_for_client(Instant::now());
+        }
+        tokio::time::advance(SILENT_AFTER).await;
+        for steady in &mut downloads[..4] {
+            steady.wait_for_client(Instant::now());
+        }
+
+        let admit = |id| connect(&places, id, "shop").ok().map(|place| (place.activity().begin(), place));
+        let admitted: Vec<_> = (8..16).map_while(admit).collect();
+        assert_eq!((admitted.len(), closed(&all)), (2, vec![4, 5]));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_download_is_idle_only_without_a_login() {
         let places = Places::new(3);
         let all = [

@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-
-use crate::limits::READ_BYTES_PER_SECOND_MIN;
+use vaylix_fairness::READ_BYTES_PER_SECOND_MIN;
 
 /// The grace of one response.
 pub(crate) struct ReadGrace {

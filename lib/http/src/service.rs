@@ -24,6 +24,12 @@ pub trait Service: Send + Sync + 'static {
         true
     }
 
+    /// Returns as soon as [`takes_grpc`](Self::takes_grpc) is false for a reason that is urgent. The listener polls for
+    /// the other reasons.
+    fn stalled(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Called once for each connection, after its TLS handshake.
     fn connect(&self, client: Client<'_>) -> Self::Connection;
 

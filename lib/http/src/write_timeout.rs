@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
+use vaylix_fairness::read_pause_max;
 
 use crate::activity::Activity;
 
-/// Fails a write that makes no progress for `stall_max`. Reads have no timeout here.
+/// Fails a write that makes no progress for `stall_max` longer than a slow reader can cause. Reads have no timeout here.
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     stall_max: Duration,
@@ -20,11 +21,18 @@ pub(crate) struct WriteTimeout<S> {
     /// Runs while a write waits.
     timer: Option<Pin<Box<Sleep>>>,
     is_flush_blocked: bool,
+    sent_bytes: u64,
 }
 
 impl<S> WriteTimeout<S> {
     pub(crate) fn new(stream: S, stall_max: Duration, activity: Arc<Activity>) -> Self {
-        Self { stream, stall_max, activity, timer: None, is_flush_blocked: false }
+        Self { stream, stall_max, activity, timer: None, is_flush_blocked: false, sent_bytes: 0 }
+    }
+
+    fn count(&mut self, written: &Poll<io::Result<usize>>) {
+        if let Poll::Ready(Ok(len)) = written {
+            self.sent_bytes += *len as u64;
+        }
     }
 
     /// Handles the result of a write: progress resets the timer, waiting starts it.
@@ -37,8 +45,9 @@ impl<S> WriteTimeout<S> {
         }
 
         let timer = self.timer.get_or_insert_with(|| {
-            self.activity.note_blocked_write();
-            Box::pin(tokio::time::sleep_until(Instant::now() + self.stall_max))
+            let deadline = Instant::now() + read_pause_max(self.sent_bytes) + self.stall_max;
+            self.activity.note_blocked_write(deadline);
+            Box::pin(tokio::time::sleep_until(deadline))
         });
         ready!(timer.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
@@ -59,6 +68,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_write(cx, bytes);
+        this.count(&result);
         this.apply_timeout(cx, result)
     }
 
@@ -69,6 +79,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, parts);
+        this.count(&result);
         this.apply_timeout(cx, result)
     }
 

@@ -330,10 +330,15 @@ pub(crate) async fn serve(gateway: Gateway) {
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let follow = async {
+        let mut stall_changed = gateway.stall_changed(false);
         loop {
             let is_tick = tokio::select! {
                 () = hub.news.notified() => false,
                 _ = ticks.tick() => true,
+                () = &mut stall_changed => {
+                    stall_changed = gateway.stall_changed(gateway.is_stalled());
+                    true
+                }
             };
             hub.examine(history).await;
             check_watches(&gateway, &mut checks, is_tick);

@@ -71,6 +71,7 @@ pub struct Watches {
     info: Arc<ClientInfo>,
     signal: Arc<Signal>,
     client: u64,
+    connection: u64,
     /// By their [tags](Interest::tag).
     each: BTreeMap<i64, Watch>,
     last_tag: i64,
@@ -111,6 +112,7 @@ impl Gateway {
             info: Arc::clone(client.info()),
             signal,
             client: client_id,
+            connection: client.connection_id(),
             each: BTreeMap::new(),
             last_tag: 0,
             ready: BTreeSet::new(),
@@ -121,6 +123,11 @@ impl Gateway {
             spent: 0,
             has_absolute_expiry: false,
         }
+    }
+
+    /// Returns when [`is_stalled`](Self::is_stalled) differs from `is_stalled`. A stall ends watches and connections.
+    pub fn stall_changed(&self, is_stalled: bool) -> BoxFuture<'_, ()> {
+        self.node.stall_changed(is_stalled)
     }
 
     /// The token that resumes a watch after this revision; empty while the cluster has no revisions.
@@ -269,6 +276,7 @@ impl Watches {
         self.last_tag += 1;
         let interest = Interest {
             user: identity.user().clone(),
+            connection: self.connection,
             span: span_of(&pattern),
             filter: (!Pattern::new(&pattern).is_prefix()).then(|| pattern.clone()),
             tag: self.last_tag,

@@ -57,6 +57,8 @@ impl Signal {
 /// alive.
 pub(crate) struct Interest {
     pub(crate) user: Text,
+    /// The id of the client's connection.
+    pub(crate) connection: u64,
     pub(crate) span: Span,
     /// A pattern that the keys must match too.
     pub(crate) filter: Option<Text>,

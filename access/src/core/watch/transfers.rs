@@ -1,7 +1,8 @@
 //! Which watches may hold a view of the whole state while their clients read it.
 //!
 //! Writes copy what a held view shares, so only a limited number of watches hold one, and each only while its
-//! client makes progress. Each user has a share; the other watches of that user wait, the oldest first.
+//! client makes progress. Each user has a share; the other watches of that user wait, the oldest first. One
+//! connection gets three quarters of what the user's other connections leave, so a slow one does not hold them up.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -35,6 +36,7 @@ struct Permits {
 
 struct Running {
     user: Text,
+    connection: u64,
     /// When the watch took its permit, or its last page.
     advanced_at: Instant,
     /// The node owns the view, because a watch does not run while its client does not read.
@@ -45,6 +47,14 @@ struct Running {
 fn room(running: &HashMap<u64, Running>, user: &str, share: usize) -> usize {
     let own = running.values().filter(|transfer| transfer.user == user).count();
     share.saturating_sub(own).min(share.saturating_mul(SHARES).saturating_sub(running.len()))
+}
+
+/// Whether the connection of a watch holds less than its part of the user's share.
+fn is_within_part(running: &HashMap<u64, Running>, slot: &Slot, share: usize) -> bool {
+    let of_user = || running.values().filter(|transfer| transfer.user == slot.interest.user);
+    let own = of_user().filter(|transfer| transfer.connection == slot.interest.connection).count();
+    let left = share.saturating_sub(of_user().count() - own);
+    own < left - left / 4
 }
 
 impl Transfers {
@@ -67,7 +77,8 @@ impl Transfers {
         let Permits { running, waiting, .. } = &mut *permits;
         let ended: Vec<_> = running.extract_if(|id, transfer| is_over(*id, transfer.advanced_at)).collect();
         waiting.retain(|user, queue| {
-            for (_, slot) in std::iter::from_fn(|| queue.pop_first()).take(room(running, user, share)) {
+            let next = queue.extract_if(.., |_, slot| is_within_part(running, slot, share));
+            for (_, slot) in next.take(room(running, user, share)) {
                 slot.is_queued.store(false, Ordering::Release);
                 slot.wake();
             }
@@ -93,14 +104,18 @@ impl TransferPermit {
         }
         let mut permits = gateway.watches.transfers.0.lock();
         let user = slot.interest.user.clone();
-        if room(&permits.running, &user, gateway.limits().transfers_per_user_max) == 0 {
+        let share = gateway.limits().transfers_per_user_max;
+        if room(&permits.running, &user, share) == 0 || !is_within_part(&permits.running, slot, share) {
             slot.is_queued.store(true, Ordering::Release);
             permits.waiting.entry(user).or_default().insert(slot.id, Arc::clone(slot));
             return None;
         }
         permits.last_id += 1;
         let id = permits.last_id;
-        permits.running.insert(id, Running { user, advanced_at: Instant::now(), view: None });
+        permits.running.insert(
+            id,
+            Running { user, connection: slot.interest.connection, advanced_at: Instant::now(), view: None },
+        );
         Some(Self { gateway: gateway.clone(), id })
     }
 
@@ -137,6 +152,37 @@ mod tests {
     use crate::core::request::admission::{Admission, SessionState};
     use crate::core::request::tests::{call, open};
     use crate::core::watch::FRAME_BYTES;
+
+    #[tokio::test]
+    async fn a_connection_that_stops_reading_leaves_transfers_to_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_node, access) = open(dir.path(), 0).await;
+        let gateway = access.gateway.clone();
+        let share = gateway.limits().transfers_per_user_max;
+        let connect = |id| gateway.new_client(crate::core::request::tests::connection(id));
+        let pairs = ["a", "b", "c"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
+        call(&gateway, &mut connect(1), Command::MSet { pairs }).await.unwrap();
+
+        // As on the control plane, each watch of a connection is read on its own.
+        let mut unread = Vec::new();
+        for connection in std::iter::repeat_n(1, share).chain([2]) {
+            let mut client = connect(connection);
+            let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };
+            let context = client.context([1; 16], Some(Opcode::Watch), Instant::now().into_std()).unwrap();
+            let Admission::Run(admitted) =
+                gateway.admit(&mut client, SessionState::default(), watch, context)
+            else {
+                panic!("the watch was refused")
+            };
+            let mut watches = gateway.watches(&client);
+            watches.execute(admitted).await.complete().unwrap();
+            let has_page = (0..10).any(|_| watches.next(1 << 20).is_some());
+            assert_eq!(has_page, connection == 2 || unread.len() < share / 4 * 3, "{}", unread.len());
+            unread.push(watches);
+        }
+        drop(unread);
+        gateway.close().await;
+    }
 
     #[tokio::test]
     async fn a_client_that_stops_reading_the_state_loses_its_view_in_time() {

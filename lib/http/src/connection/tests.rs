@@ -57,7 +57,7 @@ fn connect(service: Shape) -> (DuplexStream, JoinHandle<()>) {
     let rests = Rests::new(closing.subscribe());
     let shared =
         Arc::new(Shared { service, tls: None, limits: Limits::DEFAULT, proxies: Vec::new(), closing, rests });
-    (client, tokio::spawn(async move { serve(server, peer, (), &place, &shared).await }))
+    (client, tokio::spawn(async move { serve(server, &Reset::default(), peer, (), &place, &shared).await }))
 }
 
 /// How many bytes of the body an HTTP/1.1 client gets if it pauses before each read.
@@ -125,6 +125,22 @@ async fn a_slow_client_of_http1_gets_all_and_a_stopped_one_is_disconnected() {
     for shape in [Shape::OnePiece, Shape::Stream] {
         assert_eq!(read_http1(shape, Duration::from_secs(5)).await, BODY_BYTES, "{shape:?}");
         assert!(read_http1(shape, Duration::from_secs(40)).await < BUFFER_BYTES, "{shape:?}");
+    }
+}
+
+/// After a fast start the client has a large buffer, and its system reopens the window only in large steps.
+#[tokio::test(start_paused = true)]
+async fn a_client_of_http1_that_slows_down_has_time_to_read_its_buffer_but_not_for_ever() {
+    const FAST_BYTES: usize = BODY_BYTES / 4 * 3;
+    for shape in [Shape::OnePiece, Shape::Stream] {
+        for (pause, is_complete) in [(Duration::from_secs(45), true), (Duration::from_secs(90), false)] {
+            let (mut client, _server) = connect(shape);
+            client.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+            client.read_exact(&mut vec![0; FAST_BYTES]).await.unwrap();
+            sleep(pause).await;
+            let rest_len = client.read_to_end(&mut Vec::new()).await.unwrap();
+            assert_eq!(FAST_BYTES + rest_len > BODY_BYTES, is_complete, "{shape:?} {pause:?}");
+        }
     }
 }
 

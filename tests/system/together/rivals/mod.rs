@@ -10,9 +10,11 @@
 //! that long. The test then prints the delays that `pay` has met.
 
 mod bystander;
+mod readers;
 mod requests;
 mod rival;
 mod shares;
+mod unread;
 
 use std::sync::Barrier;
 use std::thread;

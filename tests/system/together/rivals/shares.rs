@@ -1,10 +1,8 @@
 //! The user `shop` takes all that it can get of something, and holds it. The user `pay` still works.
-
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+//! So do the other connections of `shop`, if it holds unread responses.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::http::exchange_json;
 use vaylix_testkit::process::TIMEOUT;
@@ -12,16 +10,14 @@ use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{http, wait};
 
 use super::bystander::Bystander;
-use super::create_team;
 use super::rival::log_in;
+use super::unread::Unread;
+use super::{create_team, operate};
 use crate::clients::{Client, Credential, with_base64};
 use crate::nodes::{Addresses, Nodes};
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 250_000;
-
-/// Lets the server take a request before the next probe, and keeps the number of connections low.
-const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 struct Shared {
     nodes: Nodes,
@@ -107,9 +103,9 @@ fn unread_answers_of_the_control_plane_take_only_the_permits_of_their_user() -> 
     let mut shared = Shared::start(&[])?;
     let control = shared.addresses.control;
     let bearer = format!("Bearer {}", shared.shop.secret);
-    let send = |count| send_unread(control, &bearer, "GET /v1/keys/shop/value", "", count);
-    let probe = || exchange_json(control, "GET", "/v1/whoami", Some(&bearer), "").map(|(status, _)| status);
-    let _unread = take_share(100, send, probe)?;
+    let mut unread = Unread::open(control, &bearer, 0)?;
+    unread.take_share("GET /v1/keys/shop/value", "", 64)?;
+    assert_eq!(exchange_json(control, "GET", "/v1/keys/shop/value", Some(&bearer), "")?.0, 200);
     shared.pay.work()?;
     let administrator = http::basic("vaylix", "vaylix");
     assert_eq!(exchange_json(control, "GET", "/v1/whoami", Some(&administrator), "")?.0, 200);
@@ -124,59 +120,30 @@ fn many_unread_answers_of_middle_size_take_only_the_room_of_their_user() -> Resu
     let etcd = shared.addresses.etcd;
     let token = &shared.shop.secret;
     let range = with_base64(r#"{"key":<shop/middle>}"#);
-    let send = |count| send_unread(etcd, token, "POST /v3/kv/range", &range, count);
-    let probe =
-        || exchange_json(etcd, "POST", "/v3/lease/leases", Some(token), "{}").map(|(status, _)| status);
-    let _unread = take_share(4000, send, probe)?;
+    let mut unread = Unread::open(etcd, token, 0)?;
+    unread.take_share("POST /v3/kv/range", &range, 3000)?;
+    assert_eq!(exchange_json(etcd, "POST", "/v3/kv/range", Some(token), &range)?.0, 200);
     shared.pay.work()?;
     let peak = shared.nodes.servers()[0].peak_resident_bytes()?;
-    // The answers have 210 MB.
+    // The answers have 160 MB.
     ensure!(peak < before + 120 * MIB, "{} MiB, and {} before", peak / MIB, before / MIB);
     Ok(())
 }
 
-/// Sends `count` unread requests, and waits until the server refuses a probe of the same user.
-///
-/// A probe holds a permit too, so the server may refuse an unread request that would have taken the last one.
-/// One more is therefore sent after each probe that passed.
-fn take_share(
-    count: u32,
-    send: impl Fn(u32) -> Result<TcpStream>,
-    probe: impl Fn() -> Result<u16>,
-) -> Result<Vec<TcpStream>> {
-    let mut unread = vec![send(count)?];
-    wait::within("shop has its share", TIMEOUT, || {
-        if probe().ok()? == 429 {
-            return Some(());
-        }
-        unread.extend(send(1).ok());
-        std::thread::sleep(PROBE_PAUSE);
-        None
-    })?;
-    Ok(unread)
-}
-
-/// Sends `count` requests `VERB PATH` on a connection of HTTP/2 with a window of 0: it reads no answer.
-fn send_unread(address: SocketAddr, login: &str, request: &str, body: &str, count: u32) -> Result<TcpStream> {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        let len = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
-        [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-    };
-    let literal = |text: &str| [&[u8::try_from(text.len()).expect("a short text")], text.as_bytes()].concat();
-    let (verb, path) = request.split_once(' ').expect("a verb and a path");
-    let fields = [
-        (":method", verb),
-        (":scheme", "http"),
-        (":path", path),
-        (":authority", "a"),
-        ("authorization", login),
-    ];
-    let head = fields.map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).concat();
-    let mut connection = http::connect(address)?;
-    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
-    connection.write_all(&frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]))?;
-    for stream in (0..count).map(|number| 2 * number + 1) {
-        connection.write_all(&[frame(1, 4, stream, &head), frame(0, 1, stream, body.as_bytes())].concat())?;
+#[test]
+fn unread_results_of_flags_leave_a_permit_to_each_connection() -> Result<()> {
+    const PATH: &str = "/ofrep/v1/evaluate/flags";
+    let mut shared = Shared::start(&[])?;
+    let mut admin = Client::connect(&shared.nodes, 0)?;
+    operate(&mut admin, r#"POST /v1/prefixes {"prefix":"shop/flags/","flags":"shop"}"#)?;
+    let flag =
+        json!({ "state": "ENABLED", "variants": { "long": "v".repeat(10_000) }, "defaultVariant": "long" });
+    for number in 0..8 {
+        admin.command(set_command(&format!("shop/flags/f{number}"), flag.to_string()))?;
     }
-    Ok(connection)
+    let bearer = format!("Bearer {}", shared.shop.secret);
+    let mut unread = Unread::open(shared.addresses.flags, &bearer, 0)?;
+    unread.take_share(&format!("POST {PATH}"), "{}", 96)?;
+    assert_eq!(exchange_json(shared.addresses.flags, "POST", PATH, Some(&bearer), "{}")?.0, 200);
+    shared.pay.work().map(drop)
 }

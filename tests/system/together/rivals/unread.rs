@@ -1,0 +1,97 @@
+//! A client of HTTP/2 that reads the heads of responses, and only the first bytes of their bodies.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+use anyhow::{Result, ensure};
+use vaylix_testkit::http;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+
+/// The field `:status: 200` in HPACK.
+const STATUS_OK: u8 = 0x88;
+
+pub(super) struct Unread {
+    connection: TcpStream,
+    authorization: String,
+    window_bytes: u16,
+    next_stream: u32,
+}
+
+impl Unread {
+    /// Opens a connection that takes `window_bytes` of each body.
+    pub(super) fn open(address: SocketAddr, authorization: &str, window_bytes: u16) -> Result<Self> {
+        let mut connection = http::connect(address)?;
+        connection.set_nodelay(true)?;
+        connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+        let [high, low] = window_bytes.to_be_bytes();
+        connection.write_all(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, high, low]))?;
+        Ok(Self { connection, authorization: authorization.to_owned(), window_bytes, next_stream: 1 })
+    }
+
+    /// Sends the request `VERB PATH`, and returns whether it succeeds. Then the response has filled its window.
+    pub(super) fn send(&mut self, request: &str, body: &str) -> Result<bool> {
+        let (verb, path) = request.split_once(' ').expect("a verb and a path");
+        let fields = [
+            (":method", verb),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", "a"),
+            ("authorization", &self.authorization),
+        ];
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        let head: Vec<_> =
+            fields.flat_map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).collect();
+        let stream = self.next_stream;
+        self.next_stream += 2;
+        self.connection.write_all(
+            &[frame(HEADERS, 4, stream, &head), frame(DATA, 1, stream, body.as_bytes())].concat(),
+        )?;
+
+        if self.receive(HEADERS)?[0] != STATUS_OK {
+            return Ok(false);
+        }
+        let mut received_len = 0;
+        while received_len < usize::from(self.window_bytes) {
+            received_len += self.receive(DATA)?.len();
+        }
+        Ok(true)
+    }
+
+    /// Repeats a request until it is refused. At least `count_min` must succeed.
+    pub(super) fn take_share(&mut self, request: &str, body: &str, count_min: usize) -> Result<()> {
+        let mut count = 0;
+        while self.send(request, body)? {
+            count += 1;
+        }
+        ensure!(count >= count_min, "{request} is refused after {count} responses");
+        Ok(())
+    }
+
+    /// The payload of the next frame of this kind.
+    fn receive(&mut self, kind: u8) -> Result<Vec<u8>> {
+        loop {
+            let mut head = [0; 9];
+            self.connection.read_exact(&mut head)?;
+            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            self.connection.read_exact(&mut payload)?;
+            if head[3] == kind {
+                return Ok(payload);
+            }
+        }
+    }
+}
+
+/// A string of HPACK with at most 254 bytes.
+fn literal(text: &str) -> Vec<u8> {
+    let len = u8::try_from(text.len()).expect("a short text");
+    let prefix = if len < 127 { vec![len] } else { vec![127, len - 127] };
+    [&prefix, text.as_bytes()].concat()
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let len = u32::try_from(payload.len()).expect("a small frame").to_be_bytes();
+    [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
