@@ -44,22 +44,41 @@ pub struct PrefixChoice<'a> {
     pub is_cancelled: &'a AtomicBool,
 }
 
+/// Returns why the archive keeps this node from bootstrapping a cluster, while it does.
+pub type BootstrapObstacle = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
 /// Shows, flushes, drills and reads the continuous archive.
 pub struct Archive {
     /// Empty on a server without an archive.
     archiver: OnceLock<(Archiver, PrefixReader)>,
+    bootstrap_obstacle: OnceLock<BootstrapObstacle>,
     /// Each read restores the whole state in a child process.
     reads: ConcurrencyLimit,
 }
 
 impl Archive {
     pub(crate) fn new() -> Self {
-        Self { archiver: OnceLock::new(), reads: ConcurrencyLimit::new(1) }
+        Self {
+            archiver: OnceLock::new(),
+            bootstrap_obstacle: OnceLock::new(),
+            reads: ConcurrencyLimit::new(1),
+        }
     }
 
     /// Attaches the archiver of this node. Only the first call has an effect.
     pub fn set_archiver(&self, archiver: Archiver, reader: PrefixReader) {
         self.archiver.get_or_init(|| (archiver, reader));
+    }
+
+    /// Sets the source of [`bootstrap_obstacle`](Self::bootstrap_obstacle). Only the first call has an effect.
+    pub fn set_bootstrap_obstacle(&self, obstacle: BootstrapObstacle) {
+        self.bootstrap_obstacle.get_or_init(|| obstacle);
+    }
+
+    /// Why the archive keeps this node from bootstrapping a cluster, in words for a client without a login.
+    #[must_use]
+    pub fn bootstrap_obstacle(&self) -> Option<String> {
+        self.bootstrap_obstacle.get()?()
     }
 
     /// The archive, for metrics; `None` if the server has none.

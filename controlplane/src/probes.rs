@@ -107,6 +107,10 @@ fn probe_ready(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
             };
             body.push_str(&line);
         }
+        if let Some(obstacle) = lifecycle.access().and_then(|access| access.archive.bootstrap_obstacle()) {
+            body.push_str(&obstacle);
+            body.push('\n');
+        }
     }
     body.push_str(if is_ready { "ok\n" } else { "not ready\n" });
     text_response(is_ready, body)

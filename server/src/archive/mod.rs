@@ -100,6 +100,9 @@ pub(crate) struct Setup {
     schedule: Schedule,
     is_shared: bool,
     restored_from: Arc<OnceLock<RestoredFrom>>,
+    /// Set once this empty node has found another cluster in the archive. It lasts until a restart: an archive that
+    /// vanishes, as with its mount, must not allow an empty cluster.
+    occupation: Arc<OnceLock<String>>,
     refusals: (mpsc::Sender<Error>, mpsc::Receiver<Error>),
 }
 
@@ -132,6 +135,7 @@ impl Setup {
             keys,
             is_shared: options.archive_shared,
             restored_from: Arc::default(),
+            occupation: Arc::default(),
             refusals: mpsc::channel(1),
         })
     }
@@ -158,8 +162,7 @@ impl Setup {
         let restores = new.restore.is_some();
         let is_chosen =
             new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
-        // It lasts until a restart: an archive that vanishes, as with its mount, must not allow an empty cluster.
-        let occupation = Arc::new(OnceLock::<String>::new());
+        let occupation = self.occupation.clone();
         let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
             let occupation = occupation.clone();
@@ -216,6 +219,14 @@ impl Setup {
         let archiver = Archiver::start(node.clone(), archive, self.schedule, driller);
         let archiver = archiver.map_err(ServerError::Runtime)?;
         feature.set_archiver(archiver.clone(), prefix::in_child_process(launcher));
+
+        let occupation = self.occupation.clone();
+        let node = node.clone();
+        feature.set_bootstrap_obstacle(Box::new(move || {
+            let is_waiting = occupation.get().is_some() && node.status().last_index == 0;
+            // Probes need no login, so only the log has the location.
+            is_waiting.then(|| Error::Occupied("the location in --archive".to_owned()).to_string())
+        }));
         Ok(Some(archiver))
     }
 }

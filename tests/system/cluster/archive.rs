@@ -119,7 +119,13 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     empty.start_all();
     let refusing = empty.nodes[0].server.as_mut().unwrap();
     assert!(refusing.wait_for_log("--archive-shared").unwrap().contains("vaylix recover --from-archive"));
-    assert_eq!(http::get(refusing.admin_address().unwrap(), "/readyz").unwrap().status, 503);
+    let readiness = until("the probe names the archive", || {
+        let response = http::get(refusing.admin_address().unwrap(), "/readyz").unwrap();
+        assert_eq!(response.status, 503);
+        Some(response.text()).filter(|text| text.contains("has the archive of a cluster"))
+    });
+    assert!(readiness.contains("[-]cluster failed: awaiting_leader\n"), "{readiness}");
+    assert!(!readiness.contains(&place.location), "{readiness}");
     drop(empty);
 
     let mut mixed = Cluster::prepare(3, &[]);
