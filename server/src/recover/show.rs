@@ -139,6 +139,14 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms
         }
     }
 
+    for node in plan.lacking_space(survey) {
+        lines.push(format!(
+            "Warning: {} has no room for a state as large as the present one, and its next snapshot. Unless the \
+             restored state is smaller, free about {} MiB first. No node serves while the source's disk stays full.",
+            node.seed.name,
+            node.report.missing_space.div_ceil(1 << 20)
+        ));
+    }
     for name in plan.needing_upgrade(survey) {
         lines.push(format!(
             "Warning: {name} runs an earlier release, and cannot join if the restored data is at feature level 8. \

@@ -168,6 +168,16 @@ impl Plan {
         earlier.into_iter().filter(|node| self.members.contains(&node.seed)).map(Node::name).collect()
     }
 
+    /// The nodes that may lack the space for the restored data. That is an estimate, so with `--from` they are part of
+    /// the plan all the same.
+    #[must_use]
+    pub fn lacking_space<'a>(&self, survey: &'a Survey) -> Vec<&'a Node> {
+        let takes_part = |node: &Node| {
+            node.seed.name == self.source.name || self.participants.iter().any(|one| one.seed == node.seed)
+        };
+        survey.nodes.iter().filter(|node| node.report.missing_space > 0 && takes_part(node)).collect()
+    }
+
     /// Whether an operator who has confirmed this plan has confirmed `other` too.
     #[must_use]
     pub fn covers(&self, other: &Self, intent: &Intent) -> bool {

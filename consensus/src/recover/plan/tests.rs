@@ -209,6 +209,22 @@ fn after_quorum_loss_the_newest_node_is_the_source() {
 }
 
 #[test]
+fn a_plan_with_a_chosen_source_names_the_nodes_that_lack_space() {
+    check(
+        "short, empty, empty                       | from=n1 | n1
+         data, short, empty, empty, empty          | from=n1 | n2
+         data, empty, empty                        | from=n1 |
+         data, empty, empty, removed short index=5 | from=n1 |",
+        |survey, arguments| {
+            let Ok(Decision::Recover(plan)) = decide(survey, &intent(arguments), NOW_MS) else {
+                panic!("no plan")
+            };
+            plan.lacking_space(survey).into_iter().map(Node::name).collect::<Vec<_>>().join(" ")
+        },
+    );
+}
+
+#[test]
 fn false_alarms_recover_nothing() {
     check_decisions(
         "follows, leads, follows  |                    | Healthy

@@ -46,9 +46,11 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
 
     let mut without_zone = command(&cluster.nodes[1], "--dry-run --at");
     without_zone.arg(at.trim_end_matches('Z').replace('T', " "));
-    let plan = outcome(without_zone).ok();
+    let dry_run = outcome(without_zone);
+    assert_contains(&dry_run.stderr, "has no zone, so it is read as UTC");
+    let plan = dry_run.ok();
+    assert!(!plan.contains("no zone"), "{plan}");
     for line in [
-        "has no zone, so it is read as UTC",
         &format!("as of {at}.\nThat was "),
         " log entries. The first of them is from ",
         r"3 locks are held now: cron/1234, jobs/a\x20b\x0a, was-plain. They stay taken",
@@ -59,8 +61,9 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
 
     // A follower gets the locks from another node.
     let source = &cluster.nodes[cluster.followers()[0]].name;
-    let output = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes")).ok();
-    assert!(!output.contains("no zone"), "{output}");
+    let recovery = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes"));
+    assert!(!recovery.stderr.contains("no zone"), "{recovery:?}");
+    let output = recovery.ok();
     assert_contains(output.split_once("locks were not kept").expect(&output).1, ": was-plain.");
     cluster.expect_everywhere("k", b"good");
     cluster.expect_everywhere("was-plain", b"restored");
