@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use vaylix_proto::Permission;
 
-use super::model::{Access, Grant, Link, Object, privileged};
-use super::pattern;
+use super::model::{ALL, Access, Grant, Link, Object, privileged};
 use super::plan::Plan;
 use super::step::Step;
 
@@ -63,8 +62,7 @@ impl Caller {
         }
 
         let kept = self.grants_after(plan);
-        let is_kept =
-            |permission| kept.iter().any(|grant| grant.includes(&Grant::new(permission, pattern::ALL)));
+        let is_kept = |permission| kept.iter().any(|grant| grant.covers(&Grant::new(permission, ALL)));
         match needed.into_iter().rfind(|permission| !is_kept(*permission)) {
             Some(lost) => Err(format!(
                 "the plan could take `{lost}` from your own login as {user}, which needs it to finish; apply it \

@@ -3,27 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vaylix_rules::limits::{self, ALL_HISTORY_BYTES_MAX, PREFIXES_MAX, QUOTAS_MAX, RESERVED_USER, RULES_MAX};
+
+use super::export::size;
 use super::file::Files;
-use super::model::{Access, Condition, Link, Object, Rule, State, privileged};
-use super::pattern::{GAPPED_CHARS_MAX, has_long_gapped_part};
-
-// The fixed limits of a server.
-const NAME_BYTES_MAX: usize = 256;
-const CONDITIONS_MAX: usize = 16;
-const CONDITION_BYTES_MAX: usize = 2048;
-const RULES_MAX: usize = 4096;
-const PREFIXES_MAX: usize = 256;
-const QUOTAS_MAX: usize = 1024;
-const SECRETS_MAX: usize = 32;
-const ALL_HISTORY_BYTES_MAX: u64 = 4 << 30;
-
-const RESERVED_USER: &str = "anonymous";
+use super::model::{Access, Condition, Link, Object, Settings, State, privileged};
 
 /// `meanwhile` has the settings and quotas at the time when the cluster has the most.
 pub(super) fn obstacles(files: &Files, state: &State, meanwhile: &Access, after: &Access) -> Vec<String> {
     let mut obstacles = objects(files, state);
     obstacles.extend(links(files, &state.access, after));
-    obstacles.extend(settings(files, meanwhile));
+    obstacles.extend(settings(files, &state.access, meanwhile));
     obstacles.extend(totals(&state.access, meanwhile, after));
 
     let present = administrators(&state.access, state);
@@ -45,8 +35,6 @@ fn objects(files: &Files, state: &State) -> Vec<String> {
         let is_user = matches!(object, Object::User(_));
         let is_app = is_user && files.apps.contains(name);
         let is_new = !state.access.objects.contains(object);
-        let is_readable =
-            name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control) && name.trim() == name;
 
         let problem = if is_user && state.people.contains_key(name) {
             format!("{name} logs in through single sign-on, and gets roles only from trust rules")
@@ -56,10 +44,8 @@ fn objects(files: &Files, state: &State) -> Vec<String> {
             format!("{name} is a person with a password, and cannot become an application")
         } else if is_new && is_user && name == RESERVED_USER {
             format!("the name {name} is reserved")
-        } else if is_new && !is_readable {
-            format!(
-                "a name can have at most {NAME_BYTES_MAX} bytes, and no control characters or outer spaces"
-            )
+        } else if is_new && let Err(problem) = limits::check_name(name) {
+            problem
         } else {
             continue;
         };
@@ -75,46 +61,38 @@ fn objects(files: &Files, state: &State) -> Vec<String> {
 fn links(files: &Files, before: &Access, after: &Access) -> Vec<String> {
     let mut obstacles = Vec::new();
     for (link, place) in &files.link_places {
-        match link {
+        let checked = match link {
             Link::Holder { role, .. } if !after.objects.contains(&Object::Role(role.clone())) => {
-                obstacles.push(format!("{place}: the files do not list the role {role}, and it would not exist"));
+                Err(format!("the files do not list the role {role}, and it would not exist"))
             }
-            Link::Trust { rule, .. } if !is_valid(rule) => obstacles.push(format!(
-                "{place}: a trust rule needs 1 to {CONDITIONS_MAX} conditions of at most {CONDITION_BYTES_MAX} \
-                 bytes in total, and no value can be only *"
-            )),
+            Link::Trust { rule, .. } => limits::check_conditions(
+                rule.conditions.iter().map(|Condition { claim, value }| (&**claim, &**value)),
+            ),
             // An earlier release may have accepted the grant.
-            Link::Grant { grant, .. } if has_long_gapped_part(&grant.pattern) && !before.links.contains(link) => {
-                obstacles.push(format!(
-                    "{place}: a pattern segment between two `*` that contains `?` can have at most \
-                     {GAPPED_CHARS_MAX} characters"
-                ));
+            Link::Grant { grant, .. } if !before.links.contains(link) => {
+                limits::check_pattern(&grant.pattern)
             }
-            Link::Grant { .. } | Link::Holder { .. } | Link::Trust { .. } => {}
+            Link::Grant { .. } | Link::Holder { .. } => Ok(()),
+        };
+        if let Err(problem) = checked {
+            obstacles.push(format!("{place}: {problem}"));
         }
     }
     obstacles
 }
 
-fn is_valid(Rule { conditions, .. }: &Rule) -> bool {
-    let bytes: usize = conditions.iter().map(|Condition { claim, value }| claim.len() + value.len()).sum();
-    (1..=CONDITIONS_MAX).contains(&conditions.len())
-        && bytes <= CONDITION_BYTES_MAX
-        && conditions.iter().all(|condition| condition.value != "*")
-}
-
-fn settings(files: &Files, meanwhile: &Access) -> Vec<String> {
+fn settings(files: &Files, before: &Access, meanwhile: &Access) -> Vec<String> {
     let mut obstacles = Vec::new();
-    let mut flag_prefixes = BTreeMap::new();
-
-    for (prefix, settings) in &meanwhile.settings {
-        if settings.secrets.len() > SECRETS_MAX {
-            obstacles.push(format!(
-                "{}: a prefix can have at most {SECRETS_MAX} secret patterns, including those that the plan \
-                 removes last",
-                files.place_of_prefix(prefix)
-            ));
+    for (prefix, wanted) in &files.access.settings {
+        if before.settings.get(prefix) != Some(wanted)
+            && let Err(problem) = check_settings(wanted, &meanwhile.settings[prefix])
+        {
+            obstacles.push(format!("{}: {problem}", files.place_of_prefix(prefix)));
         }
+    }
+
+    let mut flag_prefixes = BTreeMap::new();
+    for (prefix, settings) in &meanwhile.settings {
         if let Some(set) = &settings.flags
             && let Some(other) = flag_prefixes.insert(&set.name, prefix)
         {
@@ -128,6 +106,20 @@ fn settings(files: &Files, meanwhile: &Access) -> Vec<String> {
         }
     }
     obstacles
+}
+
+fn check_settings(wanted: &Settings, meanwhile: &Settings) -> Result<(), String> {
+    if let Some(history) = wanted.history {
+        limits::check_history(history.age_ms, history.bytes)?;
+    }
+    if let Some(set) = &wanted.flags {
+        limits::check_flag_set_name(&set.name)?;
+    }
+
+    wanted.secrets.iter().try_for_each(|pattern| limits::check_pattern(pattern))?;
+    limits::check_secrets(wanted.secrets.iter())?;
+    limits::check_secrets(meanwhile.secrets.iter())
+        .map_err(|problem| format!("{problem}, including those that the plan removes last"))
 }
 
 fn totals(before: &Access, meanwhile: &Access, after: &Access) -> Vec<String> {
@@ -147,7 +139,8 @@ fn totals(before: &Access, meanwhile: &Access, after: &Access) -> Vec<String> {
 
     let histories = meanwhile.settings.values().filter_map(|settings| settings.history);
     if histories.fold(0, |sum: u64, history| sum.saturating_add(history.bytes)) > ALL_HISTORY_BYTES_MAX {
-        obstacles.push("the history sizes of all prefixes can total at most 4GiB at one time".to_owned());
+        let max = size(ALL_HISTORY_BYTES_MAX);
+        obstacles.push(format!("the history sizes of all prefixes can total at most {max} at one time"));
     }
     obstacles
 }

@@ -1,25 +1,39 @@
 //! Decides what a cluster has after an apply, and which differences remain.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::mem::discriminant;
 
+use vaylix_rules::glob::Pattern;
+
 use super::file::{Files, Place};
-use super::model::{ADMIN_ROLE, Access, Grant, Link, Object, State};
-use super::pattern;
+use super::model::{ADMIN_ROLE, ALL, Access, Grant, Link, Object, State};
 use super::plan::Pruning;
 
+// Plan IDs hash the sentences of the drift, so their wording must not change.
 const NEEDS_PRUNE: &str = "not in the files; --prune removes it";
 const IS_ADMINISTRATOR: &str = "not in the files; an apply never removes an administrator";
+const HAS_ADMIN: &str = "not in the files; the role has the admin permission";
+const IS_UNOWNED: &str = "not in the files, and no file owns it; an apply never removes it";
 
 /// The result of [`compare`].
 pub(super) struct Comparison {
     pub(super) after: Access,
     /// The differences that an apply leaves.
     pub(super) drift: Vec<String>,
+    /// The same without quotes, for the plan ID.
+    pub(super) hashed_drift: Vec<String>,
     /// Why the files must not prune.
     pub(super) obstacles: Vec<String>,
     /// Whether `--prune` removes anything.
     pub(super) prunes: bool,
+}
+
+impl Comparison {
+    fn add_drift(&mut self, what: &impl Display, reason: &str) {
+        self.drift.push(format!("{what} ({reason})"));
+        self.hashed_drift.push(format!("{what:#} ({reason})"));
+    }
 }
 
 pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Comparison {
@@ -30,6 +44,7 @@ pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Compari
         result: Comparison {
             after: state.access.clone(),
             drift: Vec::new(),
+            hashed_drift: Vec::new(),
             obstacles: Vec::new(),
             prunes: false,
         },
@@ -47,7 +62,9 @@ pub(super) fn compare(files: &Files, state: &State, pruning: Pruning) -> Compari
 
 /// Whether the files say who the administrators are. A team's file does not.
 pub(super) fn lists_administrators(files: &Files) -> bool {
-    files.access.objects.iter().any(Object::is_admin_role) || files.access.administrators().next().is_some()
+    files.is_whole_cluster
+        || files.access.objects.iter().any(Object::is_admin_role)
+        || files.access.administrators().next().is_some()
 }
 
 /// The entries of `owns.names` that are probably mistakes.
@@ -71,7 +88,7 @@ pub(super) fn ownership_warnings(files: &Files, before: &Access) -> Vec<String> 
 
 /// Visits only the names with the pattern's prefix, because every team has a pattern.
 fn matching<'a>(access: &'a Access, owned: &'a str) -> impl Iterator<Item = &'a Object> {
-    let prefix = pattern::literal_prefix(owned);
+    let prefix = Pattern::new(owned).literal_prefix();
     let with_prefix = move |first: Object| {
         let kind = discriminant(&first);
         let later = access.objects.range(first..);
@@ -79,7 +96,7 @@ fn matching<'a>(access: &'a Access, owned: &'a str) -> impl Iterator<Item = &'a 
     };
 
     let firsts = [Object::Role(prefix.to_owned()), Object::User(prefix.to_owned())];
-    firsts.into_iter().flat_map(with_prefix).filter(move |object| pattern::matches(owned, object.name()))
+    firsts.into_iter().flat_map(with_prefix).filter(move |object| Pattern::new(owned).matches(object.name()))
 }
 
 struct Comparer<'a> {
@@ -99,7 +116,13 @@ impl<'a> Comparer<'a> {
         let mut unlisted = BTreeSet::new();
 
         for object in before.objects.difference(&files.access.objects) {
-            if object.is_admin_role() || !ownership.owns(object.name()) {
+            if object.is_admin_role() {
+                continue;
+            }
+            if !ownership.owns(object.name()) {
+                if files.is_whole_cluster {
+                    self.result.add_drift(object, IS_UNOWNED);
+                }
                 continue;
             }
             unlisted.insert(object);
@@ -140,7 +163,7 @@ impl<'a> Comparer<'a> {
             let is_removed = match link {
                 _ if link.gives_admin_role() => {
                     if lists_administrators || is_listed(&subject) || unlisted.contains(&subject) {
-                        self.result.drift.push(format!("{link} ({IS_ADMINISTRATOR})"));
+                        self.result.add_drift(link, IS_ADMINISTRATOR);
                     }
                     false
                 }
@@ -171,12 +194,11 @@ impl<'a> Comparer<'a> {
             let role = Object::Role(role.to_owned());
             role.is_admin_role() || files.access.objects.contains(&role) || unlisted.contains(&role)
         };
-        for link in self.result.after.administrators() {
-            if !files.access.links.contains(link) && !link.given_role().is_some_and(is_compared) {
-                self.result
-                    .drift
-                    .push(format!("{link} (not in the files; the role has the admin permission)"));
-            }
+        let is_unlisted =
+            |link: &&Link| !files.access.links.contains(link) && !link.given_role().is_some_and(is_compared);
+        let others: Vec<_> = self.result.after.administrators().filter(is_unlisted).cloned().collect();
+        for link in others {
+            self.result.add_drift(&link, HAS_ADMIN);
         }
     }
 
@@ -207,11 +229,11 @@ impl<'a> Comparer<'a> {
     }
 
     /// Returns whether something that the files do not list is removed. Otherwise it is drift.
-    fn prune(&mut self, what: &impl std::fmt::Display) -> bool {
+    fn prune(&mut self, what: &impl Display) -> bool {
         if self.pruning.prune {
             self.result.prunes = true;
         } else {
-            self.result.drift.push(format!("{what} ({NEEDS_PRUNE})"));
+            self.result.add_drift(what, NEEDS_PRUNE);
         }
         self.pruning.prune
     }
@@ -220,28 +242,25 @@ impl<'a> Comparer<'a> {
         if self.pruning.prune && self.state.empty_prefixes.contains(prefix) {
             return self.prune(&what);
         }
-        self.result.drift.push(format!("{what} ({NEEDS_PRUNE} once the prefix has no keys)"));
+        self.result.add_drift(&what, &format!("{NEEDS_PRUNE} once the prefix has no keys"));
         false
     }
 
     /// `shop-*` also matches the roles of a team `shop-eu`, whose file may be missing. Their keys tell them apart.
     fn check_not_of_another_team(&mut self, role: &str, grants: &[&Grant]) {
         let files = self.files;
-        let is_on_owned_keys = |grant: &Grant| {
-            files.owned_prefixes.keys().any(|owned| {
-                pattern::includes(owned, &grant.pattern) || pattern::includes(&grant.pattern, owned)
-            })
-        };
+        let is_on_owned_keys =
+            |grant: &Grant| files.owned_prefixes.keys().any(|owned| is_under(&grant.pattern, owned));
         // A grant on all keys, such as `inspect`, points to no team.
-        let limited: Vec<&Grant> =
-            grants.iter().copied().filter(|grant| grant.pattern != pattern::ALL).collect();
+        let limited: Vec<&Grant> = grants.iter().copied().filter(|grant| grant.pattern != ALL).collect();
         if limited.is_empty() || limited.into_iter().any(is_on_owned_keys) {
             return;
         }
 
         let mut doubtful = None;
-        for (owned, place) in files.owned_names.iter().filter(|(owned, _)| pattern::matches(owned, role)) {
-            let is_explicit = [role, pattern::ALL].contains(&owned.as_str());
+        for (owned, place) in files.owned_names.iter().filter(|(owned, _)| Pattern::new(owned).matches(role))
+        {
+            let is_explicit = [role, ALL].contains(&owned.as_str());
             let owns_prefixes = files.owned_prefixes.values().any(|other| other.file == place.file);
             if is_explicit || !owns_prefixes {
                 return;
@@ -270,6 +289,20 @@ impl<'a> Comparer<'a> {
     }
 }
 
+/// Whether a grant's pattern covers the owned keys, or a prefix among them. `owned` ends with its only wildcard.
+fn is_under(granted: &str, owned: &str) -> bool {
+    if Pattern::new(owned).covers(granted) || Pattern::new(granted).covers(owned) {
+        return true;
+    }
+
+    // `*/shop/config/*` is under `prod/shop/`. Some keys there also match `*/billing/*`, so only as many segments
+    // count as the owned prefix has, and they must have some literal text.
+    let prefix = Pattern::new(owned).literal_prefix();
+    let Some(separator) = prefix.chars().last().filter(|last| !last.is_alphanumeric()) else { return false };
+    let head: String = granted.split_inclusive(separator).take(prefix.matches(separator).count()).collect();
+    head.contains(char::is_alphanumeric) && Pattern::new(&head).matches(prefix)
+}
+
 /// The patterns of `owns` for one kind of name.
 struct Ownership<'a> {
     patterns: &'a BTreeMap<String, Place>,
@@ -284,14 +317,14 @@ impl<'a> Ownership<'a> {
     }
 
     fn owns(&self, name: &str) -> bool {
-        self.patterns.keys().any(|owned| pattern::matches(owned, name))
+        self.patterns.keys().any(|owned| Pattern::new(owned).matches(name))
     }
 
     /// A pattern that owns the name, unless one of those that do also matches a listed name.
     fn unused_owner(&mut self, name: &str) -> Option<(&'a String, &'a Place)> {
         let mut unused = None;
-        for (owned, place) in self.patterns.iter().filter(|(owned, _)| pattern::matches(owned, name)) {
-            let matches_listed = || self.listed.iter().any(|listed| pattern::matches(owned, listed));
+        for (owned, place) in self.patterns.iter().filter(|(owned, _)| Pattern::new(owned).matches(name)) {
+            let matches_listed = || self.listed.iter().any(|listed| Pattern::new(owned).matches(listed));
             if *self.is_used.entry(owned).or_insert_with(matches_listed) {
                 return None;
             }

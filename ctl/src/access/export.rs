@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
+use vaylix_rules::glob::Pattern;
 
 use super::file::{USUAL, pattern_under};
 use super::model::{Condition, FlagSet, History, Link, Object, Settings, State, privileged};
-use super::pattern;
 pub(super) use crate::commands::configuration::prefixes::duration;
 use crate::files::passwords::usual_patterns;
 use crate::render::yaml;
@@ -33,7 +33,7 @@ pub(crate) fn export(state: &State, names: &[String], prefixes: &[String]) -> Op
 
 /// The entries of `roles`, `apps` and `users`.
 fn objects(state: &State, names: &[String]) -> [Fields; 3] {
-    let is_chosen = |object: &&Object| names.iter().any(|name| pattern::matches(name, object.name()));
+    let is_chosen = |object: &&Object| names.iter().any(|name| Pattern::new(name).matches(object.name()));
     let mut entries: BTreeMap<_, _> =
         state.access.objects.iter().filter(is_chosen).map(|object| (object.clone(), Fields::new())).collect();
 
@@ -92,7 +92,7 @@ fn prefix_entries(state: &State, owned: &[String]) -> Fields {
     let mut entries = Fields::new();
 
     for prefix in state.access.prefixes() {
-        if !patterns.iter().any(|owned| pattern::matches(owned, prefix)) {
+        if !patterns.iter().any(|owned| Pattern::new(owned).matches(prefix)) {
             continue;
         }
         let mut fields =

@@ -10,10 +10,14 @@ use std::path::PathBuf;
 use vaylix_proto::Permission;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::text::grant_warning;
+use vaylix_rules::glob::Pattern;
 use vaylix_settings::Unit;
 
-use super::model::{ADMIN_ROLE, Access, Condition, FlagSet, Grant, History, Link, Object, Rule, Settings};
-use super::pattern;
+use super::export::split_usual;
+use super::model::{
+    ADMIN_ROLE, ALL, Access, Condition, FlagSet, Grant, History, Link, Object, Rule, Settings,
+};
+use super::slips;
 use crate::commands::configuration::prefixes::{NO_SEPARATOR, lacks_separator};
 use crate::error::Error;
 use crate::files::passwords::usual_patterns;
@@ -23,6 +27,9 @@ use crate::render::escaped;
 
 /// In a list of secrets, this word stands for the patterns of `--usual-secrets`.
 pub(super) const USUAL: &str = "usual";
+
+/// The only entry at the top level that is not a map.
+const WHOLE_CLUSTER: &str = "whole_cluster";
 
 #[derive(Clone, Debug)]
 pub(super) struct Place {
@@ -49,10 +56,12 @@ pub(crate) struct Files {
     pub(super) owned_names: BTreeMap<String, Place>,
     /// Patterns that match the owned prefixes.
     pub(super) owned_prefixes: BTreeMap<String, Place>,
-    /// The files without `owns`.
+    /// Whether a file declares that the files describe all roles and users of the cluster.
+    pub(super) is_whole_cluster: bool,
+    /// The files whose last document has no `owns`.
     unowning: Vec<String>,
     /// The files in which `owns` is not the last section, so that they would own as much if they were cut off.
-    pub(super) open_ended: Vec<String>,
+    pub(super) open_ended: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -70,10 +79,13 @@ impl Files {
 
     /// Adds the documents of one file.
     pub(crate) fn add(&mut self, file: &str, roots: &[Node]) -> Result<(), String> {
-        if roots.is_empty() {
-            return Err("the file is empty".to_owned());
+        let Some(last) = roots.last() else { return Err("the file is empty".to_owned()) };
+        roots.iter().try_for_each(|root| Reader { files: self, file }.document(root))?;
+
+        if last.member("owns").is_none() {
+            self.unowning.push(file.to_owned());
         }
-        roots.iter().try_for_each(|root| Reader { files: self, file }.document(root))
+        Ok(())
     }
 
     /// Refuses files that may have lost their end. Whatever they had listed there would be pruned.
@@ -83,6 +95,11 @@ impl Files {
             "{file}: --prune requires an `owns` section in every file; if the file is complete and owns \
              nothing else, end it with `owns: {{}}`"
         ))))
+    }
+
+    /// Whether the files list a trust rule that the cluster lacks.
+    pub(crate) fn adds_rule(&self, present: &Access) -> bool {
+        self.access.links.difference(&present.links).any(|link| matches!(link, Link::Trust { .. }))
     }
 
     /// The file and line of a role or user, for a message.
@@ -109,12 +126,12 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn document(&mut self, root: &Node) -> Result<(), String> {
-        const SECTIONS: &str = "roles, apps, users, prefixes or owns";
+        const SECTIONS: &str = "roles, apps, users, prefixes, whole_cluster or owns";
 
         let sections = root.members();
-        let Some(last) = sections.last() else {
+        if sections.is_empty() {
             return Err(format!("line 1: this is not an access file: expected a map with {SECTIONS}"));
-        };
+        }
         check_names(sections, "")?;
 
         for section in sections {
@@ -124,15 +141,18 @@ impl Reader<'_> {
                 "users" => Self::user,
                 "prefixes" => Self::prefix,
                 "owns" => Self::owned,
+                WHOLE_CLUSTER => {
+                    self.files.is_whole_cluster |= boolean(section)?;
+                    continue;
+                }
                 _ => return Err(unknown(section, SECTIONS)),
             };
             map(section)?.iter().try_for_each(|entry| add(self, entry))?;
         }
 
-        if root.member("owns").is_none() {
-            self.files.unowning.push(self.file.to_owned());
-        } else if &*last.name != "owns" {
-            self.files.open_ended.push(self.file.to_owned());
+        let mut from_owns = sections.iter().skip_while(|section| &*section.name != "owns");
+        if from_owns.any(|section| !["owns", WHOLE_CLUSTER].contains(&&*section.name)) {
+            self.files.open_ended.insert(self.file.to_owned());
         }
         Ok(())
     }
@@ -196,6 +216,7 @@ impl Reader<'_> {
 
     fn grants(&mut self, role: &str, permission: Permission, field: &Member) -> Result<(), String> {
         for pattern in texts(field)? {
+            self.warn_of(field, slips::joined_items(&pattern));
             if let Some(warning) = grant_warning(permission.name(), &pattern) {
                 self.warn(field, &warning);
             }
@@ -213,9 +234,8 @@ impl Reader<'_> {
                 conditions: conditions.collect::<Result<_, _>>()?,
             };
 
-            if rule.conditions.iter().any(|Condition { value, .. }| value.trim_end_matches('*').contains('*'))
-            {
-                self.warn(when, "only a final * is a wildcard; any other matches a literal *");
+            for slip in slips::of_conditions(&rule.conditions) {
+                self.warn(when, slip);
             }
             self.link(Link::Trust { target: target.clone(), rule }, issuer);
         }
@@ -241,20 +261,38 @@ impl Reader<'_> {
         }
         if fields.iter().any(|field| &*field.name != "quota") {
             let settings = settings(&prefix, &entry.value)?;
+            self.check_settings(&prefix, &settings, &entry.value);
             self.files.access.settings.insert(prefix, settings);
         }
         Ok(())
+    }
+
+    fn check_settings(&mut self, prefix: &str, settings: &Settings, fields: &Node) {
+        if let Some(field) = fields.member("secrets") {
+            let (_, listed) = split_usual(prefix, &settings.secrets);
+            for pattern in listed {
+                self.warn_of(field, slips::joined_items(pattern));
+                self.warn_of(field, slips::negation(pattern));
+            }
+        }
+        if let Some(field) = fields.member("flags")
+            && switch(field).is_some()
+        {
+            self.warn(field, "`flags` is the name of a flag set, not a switch; omit it to have no set");
+        }
     }
 
     fn owned(&mut self, field: &Member) -> Result<(), String> {
         let place = self.place(field);
         match &*field.name {
             "names" => {
-                self.files.owned_names.extend(texts(field)?.into_iter().map(|name| (name, place.clone())));
+                for name in self.owned_texts(field)? {
+                    self.files.owned_names.insert(name, place.clone());
+                }
             }
             "prefixes" => {
-                for prefix in texts(field)? {
-                    if prefix != pattern::ALL {
+                for prefix in self.owned_texts(field)? {
+                    if prefix != ALL {
                         self.check_prefix(&prefix, field)?;
                     }
                     self.files.owned_prefixes.insert(pattern_under(&prefix), place.clone());
@@ -265,8 +303,17 @@ impl Reader<'_> {
         Ok(())
     }
 
+    fn owned_texts(&mut self, field: &Member) -> Result<Vec<String>, String> {
+        let texts = texts(field)?;
+        for text in &texts {
+            self.warn_of(field, slips::joined_items(text));
+            self.warn_of(field, slips::negation(text));
+        }
+        Ok(texts)
+    }
+
     fn check_prefix(&mut self, prefix: &str, member: &Member) -> Result<(), String> {
-        if pattern::has_wildcard(prefix) {
+        if !Pattern::new(prefix).is_literal() {
             return Err(at(member, "a prefix is literal text, and cannot contain * or ?"));
         }
         if lacks_separator(prefix) {
@@ -291,6 +338,12 @@ impl Reader<'_> {
 
     fn warn(&mut self, member: &Member, warning: &str) {
         self.files.warnings.push(format!("{}: {warning}", self.place(member)));
+    }
+
+    fn warn_of(&mut self, member: &Member, slip: Option<&str>) {
+        if let Some(slip) = slip {
+            self.warn(member, slip);
+        }
     }
 
     fn place(&self, member: &Member) -> Place {
@@ -336,7 +389,7 @@ fn settings(prefix: &str, fields: &Node) -> Result<Settings, String> {
     }
 
     if let Some(field) = fields.member("audit") {
-        settings.audit = switch(field).ok_or_else(|| at(field, "`audit` must be true or false"))?;
+        settings.audit = boolean(field)?;
     }
     Ok(settings)
 }
@@ -445,6 +498,10 @@ fn number(field: &Member, unit: Unit) -> Result<u64, String> {
         Ok(number) => Ok(number),
         Err(problem) => Err(at(field, &format!("`{}`: {problem}", field.name))),
     }
+}
+
+fn boolean(field: &Member) -> Result<bool, String> {
+    switch(field).ok_or_else(|| at(field, &format!("`{}` must be true or false", field.name)))
 }
 
 fn switch(field: &Member) -> Option<bool> {

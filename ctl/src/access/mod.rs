@@ -6,13 +6,15 @@
 pub(crate) mod caller;
 mod checks;
 mod compare;
+mod effects;
 pub(crate) mod export;
 pub(crate) mod file;
 pub(crate) mod model;
 mod order;
-pub(crate) mod pattern;
 pub(crate) mod plan;
 mod prefixes;
+pub(crate) mod resets;
+pub(crate) mod slips;
 pub(crate) mod step;
 #[cfg(test)]
 mod tests;

@@ -5,8 +5,12 @@ use std::fmt;
 
 use serde::Serialize;
 use vaylix_proto::Permission;
+use vaylix_rules::glob::Pattern;
 
-use super::pattern;
+use crate::render::escaped;
+
+/// The pattern that matches everything.
+pub(crate) const ALL: &str = "*";
 
 /// The built-in role. Files can name its holders, but no plan changes its grants or takes it from anyone.
 pub(crate) const ADMIN_ROLE: &str = "admin";
@@ -56,12 +60,17 @@ impl Grant {
 
     /// Whether the grant allows everything.
     pub(crate) fn is_admin(&self) -> bool {
-        self.is(Permission::Admin) && self.pattern == pattern::ALL
+        self.is(Permission::Admin) && self.pattern == ALL
     }
 
     /// Whether this grant certainly allows all that the other one does.
-    pub(super) fn includes(&self, other: &Self) -> bool {
-        self.is_admin() || self.implies(other) && pattern::includes(&self.pattern, &other.pattern)
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        // Only `*` itself allows commands without keys.
+        let covers_keys = match &*other.pattern {
+            ALL => self.pattern == ALL,
+            pattern => Pattern::new(&self.pattern).covers(pattern),
+        };
+        self.is_admin() || self.implies(other) && covers_keys
     }
 
     /// False only if there is nothing that both grants allow.
@@ -69,12 +78,18 @@ impl Grant {
         let is_related = self.implies(other) || other.implies(self);
         self.is_admin()
             || other.is_admin()
-            || is_related && pattern::may_overlap(&self.pattern, &other.pattern)
+            || is_related && Pattern::new(&self.pattern).may_overlap(&other.pattern)
     }
 
     /// Compares only the permissions.
     fn implies(&self, other: &Self) -> bool {
         self.permission == other.permission || self.is(Permission::Read) && other.is(Permission::Evaluate)
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on {}", self.permission, word(&self.pattern))
     }
 }
 
@@ -84,11 +99,69 @@ pub(crate) struct Condition {
     pub(crate) value: String,
 }
 
+impl Condition {
+    /// Whether every token that satisfies the other condition satisfies this one.
+    fn covers(&self, other: &Self) -> bool {
+        let covers_value = match self.value.strip_suffix('*') {
+            Some(prefix) => other.value.starts_with(prefix),
+            None => self.value == other.value,
+        };
+        self.claim == other.claim && covers_value
+    }
+
+    /// Whether no token satisfies both conditions. Each element of a list can satisfy another one, and only the name
+    /// of a claim, such as `groups`, suggests that it is a list.
+    pub(super) fn excludes(&self, other: &Self) -> bool {
+        let may_be_list = self.claim.ends_with('s') || ["aud", "amr", "scp"].contains(&&*self.claim);
+        self.claim == other.claim && !may_be_list && !self.covers(other) && !other.covers(self)
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { claim, value } = self;
+        let claim = if claim.contains('=') { format!("{claim:?}") } else { word(claim) };
+        write!(f, "{claim}={}", word(value))
+    }
+}
+
+/// The text, in quotes if it could be taken for several words or for another text.
+fn word(text: &str) -> String {
+    if text.contains(char::is_whitespace) || text.starts_with('"') || escaped(text) != text {
+        return format!("{text:?}");
+    }
+    text.to_owned()
+}
+
 /// The tokens that a trust rule accepts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(crate) struct Rule {
     pub(crate) issuer: String,
     pub(crate) conditions: BTreeSet<Condition>,
+}
+
+impl Rule {
+    /// Whether this rule's conditions accept every token that the other's do.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let is_implied = |own: &Condition| other.conditions.iter().any(|condition| own.covers(condition));
+        self.issuer == other.issuer && self.conditions.iter().all(is_implied)
+    }
+
+    /// Whether a token may satisfy both rules.
+    pub(super) fn may_overlap(&self, other: &Self) -> bool {
+        let is_excluded = |own: &Condition| other.conditions.iter().any(|condition| own.excludes(condition));
+        self.issuer == other.issuer && !self.conditions.iter().any(is_excluded)
+    }
+}
+
+/// What a cluster stores about a trust rule, but a file cannot describe.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StoredRule {
+    pub(crate) id: String,
+    /// A program that names no user gets that of the oldest matching rule.
+    pub(crate) created_at_ms: u64,
+    /// The rule refuses tokens that were issued until this time; 0 for none.
+    pub(crate) reset_at_ms: u64,
 }
 
 /// What one request adds or removes. Every right of a login is a chain of links.
@@ -129,23 +202,39 @@ impl Link {
         }
     }
 
+    /// The user and the rule, if this is a trust rule for programs.
+    pub(super) fn program_rule(&self) -> Option<(&str, &Rule)> {
+        match self {
+            Self::Trust { target: Object::User(user), rule } => Some((user, rule)),
+            Self::Grant { .. } | Self::Holder { .. } | Self::Trust { target: Object::Role(_), .. } => None,
+        }
+    }
+
     /// Whether the link gives someone the built-in role.
     pub(super) fn gives_admin_role(&self) -> bool {
         self.given_role() == Some(ADMIN_ROLE)
     }
 }
 
+/// The alternate form `{:#}` has no quotes. Plan IDs hash it, so it must not change.
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.subject())?;
         match self {
-            Self::Grant { grant, .. } => write!(f, "{} on {}", grant.permission, grant.pattern),
             Self::Holder { role, .. } => write!(f, "role {role}"),
-            Self::Trust { rule, .. } => {
+            Self::Grant { grant, .. } if f.alternate() => {
+                write!(f, "{} on {}", grant.permission, grant.pattern)
+            }
+            Self::Grant { grant, .. } => write!(f, "{grant}"),
+            Self::Trust { rule, .. } if f.alternate() => {
                 write!(f, "trust {}", rule.issuer)?;
                 rule.conditions
                     .iter()
                     .try_for_each(|Condition { claim, value }| write!(f, " {claim}={value}"))
+            }
+            Self::Trust { rule, .. } => {
+                write!(f, "trust {}", word(&rule.issuer))?;
+                rule.conditions.iter().try_for_each(|condition| write!(f, " {condition}"))
             }
         }
     }
@@ -258,8 +347,9 @@ pub(crate) struct State {
     pub(crate) password_users: BTreeSet<String>,
     /// The prefixes that are known to have no keys.
     pub(crate) empty_prefixes: BTreeSet<String>,
-    /// The ids of the trust rules.
-    pub(crate) rule_ids: BTreeMap<Link, String>,
+    pub(crate) rules: BTreeMap<Link, StoredRule>,
+    /// Whether a node may run a release before 0.19, in which a new trust rule inherits no reset.
+    pub(crate) may_not_inherit_resets: bool,
 }
 
 impl State {

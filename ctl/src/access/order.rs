@@ -1,7 +1,8 @@
 //! Orders the changes of links, because the API has no transaction for them.
 //!
 //! After each step, every login has only rights that it had before the step or has at the end, and still has every
-//! right that it had before the step and has at the end. By induction, both hold for the whole plan.
+//! right that it had before the step and has at the end. By induction, both hold for the whole plan. People get
+//! new roles only when they log in, so the second rule holds only for their next login; [`super::effects`] warns of that.
 //!
 //! The next step is always the first one that keeps these rules. That choice depends only on the present and the final
 //! links, so an interrupted plan continues with the same steps.
@@ -164,7 +165,8 @@ impl<'a> Graph<'a> {
         Ok(())
     }
 
-    /// Whether a trust rule of this issuer is still to be added. It may accept the same tokens as a rule that it replaces.
+    /// Whether a trust rule of this issuer is still to be added. It may accept the same tokens as a rule that it replaces,
+    /// and can inherit the reset of that rule only while both exist.
     fn awaits_rule(&self, target: Node<'a>, issuer: &str, end: &Self) -> bool {
         let is_present = |rule| self.predecessors.get(&target).is_some_and(|present| present.contains(rule));
         let mut wanted = end.predecessors.get(&target).into_iter().flatten();
@@ -204,5 +206,7 @@ fn reachable<'a>(edges: &HashMap<Node<'a>, HashSet<Node<'a>>>, start: Node<'a>) 
 }
 
 fn is_included(grant: &Grant, held: &[&Grant]) -> bool {
-    held.iter().any(|held| held.includes(grant))
+    // Release 0.18 did not use a `?` to cover another pattern. Plan IDs depend on the order, so that must stay.
+    let is_comparable = |held: &Grant| held.pattern == grant.pattern || !held.pattern.contains('?');
+    held.iter().any(|held| is_comparable(held) && held.covers(grant))
 }

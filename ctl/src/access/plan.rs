@@ -11,7 +11,7 @@ use super::model::{Access, Link, Object, State};
 use super::order::{Order, order};
 use super::prefixes::PrefixSteps;
 use super::step::Step;
-use super::{checks, prefixes};
+use super::{checks, effects, prefixes, resets};
 
 const ID_BYTES: usize = 16;
 
@@ -46,7 +46,7 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn new(files: &Files, state: &State, pruning: Pruning) -> Self {
         let before = &state.access;
-        let Comparison { after, drift, mut obstacles, prunes } = compare(files, state, pruning);
+        let Comparison { after, drift, hashed_drift, mut obstacles, prunes } = compare(files, state, pruning);
         let PrefixSteps { first, last, meanwhile } = prefixes::steps(before, &after);
         let Order { steps: ordered, blocked } = order(&before.links, &after.links);
 
@@ -65,6 +65,8 @@ impl Plan {
         let mut warnings = files.warnings.clone();
         warnings.extend(ownership_warnings(files, before));
         warnings.extend(prefixes::warnings(before, &after));
+        warnings.extend(effects::warnings(files, state, &after));
+        warnings.extend(resets::warnings(state, &after));
         if steps.iter().any(|step| matches!(step, Step::Remove(Link::Trust { .. }))) {
             warnings.push(
                 "removing a trust rule ends the access of its logins; those that another rule accepts must \
@@ -84,7 +86,7 @@ impl Plan {
             }));
         }
 
-        Self { id: id(files, state, &steps, &drift), steps, drift, warnings, obstacles, after }
+        Self { id: id(files, state, &steps, &hashed_drift), steps, drift, warnings, obstacles, after }
     }
 }
 
@@ -105,6 +107,8 @@ fn no_order(blocked: &[Step]) -> String {
     )
 }
 
+/// `--expect` must accept a plan that an earlier release has made. So the JSON of the model and of the steps, the
+/// order of the steps, and the sentences of the drift must not change. Warnings are not hashed, and can be reworded.
 fn id(files: &Files, state: &State, steps: &[Step], drift: &[String]) -> String {
     let content = (&state.cluster_id, &files.access, steps, drift);
     let encoded = serde_json::to_vec(&content).expect("every map has text for its keys");

@@ -78,10 +78,9 @@ pub(super) fn warnings(before: &Access, after: &Access) -> Vec<String> {
         let losses = match before.settings.get(prefix) {
             Some(present) => losses(present, wanted),
             // The history of its keys moves to a new prefix. Secret patterns and auditing apply from the enclosing one.
-            None => {
-                let enclosing = before.settings.iter().rfind(|(other, _)| prefix.starts_with(*other));
-                Vec::from_iter(enclosing.and_then(|(_, enclosing)| lost_history(enclosing, wanted)))
-            }
+            None => Vec::from_iter(
+                enclosing(before, prefix).and_then(|enclosing| lost_history(enclosing, wanted)),
+            ),
         };
         warnings.extend(losses.into_iter().map(|loss| format!("prefix {prefix}: {loss}")));
     }
@@ -89,10 +88,20 @@ pub(super) fn warnings(before: &Access, after: &Access) -> Vec<String> {
     for (prefix, present) in
         before.settings.iter().filter(|(prefix, _)| !after.settings.contains_key(*prefix))
     {
-        let losses = losses(present, &Settings::default());
+        // The history of its keys moves to the enclosing prefix, also that of deleted keys.
+        let history = enclosing(after, prefix).and_then(|enclosing| enclosing.history);
+        let mut losses = losses(present, &Settings { history, ..Settings::default() });
+        if present.history.is_some() && history.is_some() {
+            losses.insert(0, "its history stays, under the settings of the enclosing prefix".to_owned());
+        }
         warnings.extend(losses.into_iter().map(|loss| format!("prefix {prefix}: {loss}")));
     }
     warnings
+}
+
+/// The settings of the longest managed prefix with which this one begins.
+fn enclosing<'a>(access: &'a Access, prefix: &str) -> Option<&'a Settings> {
+    access.settings.iter().rfind(|(other, _)| prefix.starts_with(*other)).map(|(_, settings)| settings)
 }
 
 fn losses(present: &Settings, wanted: &Settings) -> Vec<String> {

@@ -5,6 +5,7 @@ use vaylix_proto::Code;
 use vaylix_proto::text::grant_warning;
 
 use super::cluster::get_status;
+use super::identity::resets;
 use super::missing::{add_missing, describe_missing};
 use super::{Session, existing, lost_keys, remaining_tokens};
 use crate::connection::Kind;
@@ -88,7 +89,15 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             remaining_tokens::revoke_or_list(&mut session, name, *revoke_tokens).await
         }
         UserVerb::Drop { name } => {
-            let leases = match unless_denied(session.earlier_release().await)?.flatten() {
+            let release = unless_denied(session.earlier_release().await)?;
+            // Both requests need `inspect`, and each denial is an audit event.
+            if release.is_some() {
+                resets::warn_of_removal(&resets::visible_rules(&mut session).await?, |rule| {
+                    rule.user == *name
+                })?;
+            }
+
+            let leases = match release.flatten() {
                 Some(release) => format!("release {release} keeps the user's leases until they expire"),
                 None => "the user's leases will be revoked, which deletes their keys and locks".to_owned(),
             };

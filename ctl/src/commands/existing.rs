@@ -13,6 +13,7 @@ use vaylix_admin_proto::v1::{
 
 use super::Session;
 use super::access::unless_denied;
+use crate::access::model;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
@@ -73,7 +74,7 @@ pub(super) async fn check_application(
         )))
     };
 
-    let missing = grants.iter().filter(|grant| !rights.iter().any(|right| includes(right, grant)));
+    let missing = grants.iter().filter(|grant| !rights.iter().any(|right| covers(right, grant)));
     let missing: BTreeSet<_> =
         missing.map(|grant| format!("{} on {}", grant.permission, grant.pattern)).collect();
     if !missing.is_empty() {
@@ -109,12 +110,7 @@ fn other_kind(user: Option<&User>, rights: &[Right]) -> Option<&'static str> {
     }
 }
 
-/// Whether a right includes a grant whose pattern is a literal prefix followed by `*`.
-fn includes(right: &Right, grant: &Grant) -> bool {
-    let has_permission = match &*right.permission {
-        "admin" => right.pattern == "*",
-        "read" => matches!(&*grant.permission, "read" | "evaluate"),
-        held => held == grant.permission,
-    };
-    has_permission && right.pattern.strip_suffix('*').is_some_and(|prefix| grant.pattern.starts_with(prefix))
+fn covers(right: &Right, grant: &Grant) -> bool {
+    let held = model::Grant { permission: right.permission.clone(), pattern: right.pattern.clone() };
+    held.covers(&model::Grant { permission: grant.permission.clone(), pattern: grant.pattern.clone() })
 }

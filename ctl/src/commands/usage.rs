@@ -66,6 +66,19 @@ pub(super) async fn plan_quota(
     prefix: &str,
     quota_bytes: u64,
 ) -> Result<SetQuotaResponse, Error> {
+    let (plan, warning) = validate_quota(session, prefix, quota_bytes).await?;
+    if let Some(warning) = warning {
+        print_status(&format!("warning: {}", escaped(&warning)))?;
+    }
+    Ok(plan)
+}
+
+/// Like [`plan_quota`], but returns the warning instead of printing it.
+pub(super) async fn validate_quota(
+    session: &mut Session,
+    prefix: &str,
+    quota_bytes: u64,
+) -> Result<(SetQuotaResponse, Option<String>), Error> {
     let request =
         SetQuotaRequest { prefix: prefix.to_owned(), quota_bytes: Some(quota_bytes), validate_only: true };
     let plan = match session.client.call(Kind::READ, request).await {
@@ -76,15 +89,17 @@ pub(super) async fn plan_quota(
         answer => answer?,
     };
     let used_bytes = plan.usage.as_ref().map_or(0, |usage| usage.used_bytes);
-    if quota_bytes > 0 && used_bytes > quota_bytes {
-        print_status(&format!(
-            "warning: {} already uses {}, which exceeds the quota; writes that increase its size will be \
-             rejected",
-            escaped(prefix),
+    Ok((plan, excess_warning(prefix, used_bytes, quota_bytes)))
+}
+
+/// The warning for a prefix that is larger than its new quota. A quota of 0 is none.
+pub(super) fn excess_warning(prefix: &str, used_bytes: u64, quota_bytes: u64) -> Option<String> {
+    (quota_bytes > 0 && used_bytes > quota_bytes).then(|| {
+        format!(
+            "{prefix} already uses {}, which exceeds the quota; writes that increase its size will be rejected",
             bytes(used_bytes)
-        ))?;
-    }
-    Ok(plan)
+        )
+    })
 }
 
 /// Sets a quota, and tells what it was before.

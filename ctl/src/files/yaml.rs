@@ -52,8 +52,13 @@ fn explain(text: &str, error: &ScanError) -> String {
     // A name without a plain space behind its colon is noticed only in the next line.
     let mut near = text.split('\n').zip(1_usize..).skip(line.saturating_sub(2)).take(line.min(2));
     let cause = near.find_map(|(text, line)| Some(format!("; line {line} has {}", Lookalike::find(text)?)));
-    let advice =
-        if error.info().starts_with("invalid indentation") { "; indent this line further" } else { "" };
+    let advice = if error.info().starts_with("invalid indentation") {
+        "; indent this line further"
+    } else if error.info().contains("unknown anchor") || error.info().contains("anchor or alias") {
+        "; a value that begins with * or & needs quotes"
+    } else {
+        ""
+    };
     let cause = cause.as_deref().unwrap_or(advice);
     format!("line {line}: {}{cause}", error.info())
 }

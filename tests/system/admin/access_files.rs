@@ -72,13 +72,13 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
     let server = Server::start(&[]).unwrap();
     let files = Repository::of_teams(10);
     files.run(&server, "apply --prune --yes").ok();
-    run(&server, "user rights t9-prod read prod/t9/secrets/db").ok();
-    run(&server, "user rights t9-oncall read prod/t9/secrets/db").different();
+    run(&server, "user rights t9.prod read prod/t9/secrets/db").ok();
+    run(&server, "user rights t9.oncall read prod/t9/secrets/db").different();
     run(&server, "flag create f --set t9-staging").ok();
     assert_eq!(files.run(&server, "apply --prune --yes").ok(), "nothing to change\n");
 
-    let (_, reviewer) = create_token(&server, "platform-plan", 0);
-    run(&server, &format!("user password t1-oncall --new-password {}", PASSWORD.replace(' ', "-"))).ok();
+    let (_, reviewer) = create_token(&server, "platform.plan", 0);
+    run(&server, &format!("user password t1.oncall --new-password {}", PASSWORD.replace(' ', "-"))).ok();
     run(&server, "key put prod/t1/secrets/db s3cret").ok();
     let exported = run(&server, "access export").ok();
     assert!(
@@ -90,14 +90,14 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
     }
 
     let manual_changes = [
-        ("grant add write prod/* t1-devs", "- role t1-devs: write on prod/*"),
-        ("grant remove read dev/t2/* t2-devs", "+ role t2-devs: read on dev/t2/*"),
-        ("user drop t3-prod --yes", "+ user t3-prod\n"),
-        ("role create t4-extra", "! role t4-extra ("),
-        ("user create guest --no-password", ""),
-        ("role grant guest t5-devs", "! user guest: role t5-devs ("),
+        ("grant add write prod/* t1.devs", "- role t1.devs: write on prod/*"),
+        ("grant remove read dev/t2/* t2.devs", "+ role t2.devs: read on dev/t2/*"),
+        ("user drop t3.prod --yes", "+ user t3.prod\n"),
+        ("role create t4.extra", "! role t4.extra ("),
+        ("user create guest --no-password", "! user guest ("),
+        ("role grant guest t5.devs", "! user guest: role t5.devs ("),
         ("role grant guest admin", "! user guest: role admin ("),
-        ("role create ops", ""),
+        ("role create ops", "! role ops ("),
         ("grant add admin * ops", ""),
         ("role grant guest ops", "! user guest: role ops ("),
         ("prefix set prod/t6/ --quota 1GiB", "~ prefix prod/t6/: quota 1GiB -> 50MiB"),
@@ -120,7 +120,7 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
     let (_, administrator) = create_token(&server, "vaylix", 0);
     let outdated = plan();
     files.run_as(&reviewer, &server, &execute(&outdated)).failed(1, "lacks the `admin` permission");
-    run(&server, "role create t4-later").ok();
+    run(&server, "role create t4.later").ok();
     files.run_as(&administrator, &server, &execute(&outdated)).failed(1, "review a new plan");
     files.run_as(&administrator, &server, &execute(&plan())).ok();
 
@@ -128,7 +128,13 @@ fn ten_teams_take_one_command_and_every_manual_change_is_reported() {
     let subjects: Vec<_> = left.lines().filter_map(|line| Some(line.split_once(" (")?.0)).collect();
     assert_eq!(
         subjects,
-        ["! user guest: role admin", "! user guest: role ops", "! prefix prod/t1/secrets/"],
+        [
+            "! role ops",
+            "! user guest",
+            "! user guest: role admin",
+            "! user guest: role ops",
+            "! prefix prod/t1/secrets/"
+        ],
         "{left}"
     );
 }
@@ -201,7 +207,7 @@ fn a_refused_apply_changes_nothing() {
     let (_, expired) = create_token(&server, "vaylix", 1000);
     let before = run(&server, "access export").ok();
 
-    let with_role = SHOP.replace("roles:\n", "roles:\n  shop-new: {}\n");
+    let with_role = SHOP.replace("roles:\n", "roles:\n  shop.new: {}\n");
     let with_rule = with_role.replace("# trust: [{issuer: k8s", "trust: [{issuer: k8s");
     for (text, status, expected) in [
         ("", 2, "shop.yaml: the file is empty"),
@@ -234,6 +240,29 @@ fn a_refused_apply_changes_nothing() {
     files.write("shop.yaml", &with_role.replace("50MiB", "60MiB"));
     files.run(&server, "apply --yes").failed(1, "maintenance mode");
     assert_eq!(run(&server, "access export").ok(), before);
+}
+
+#[test]
+fn a_reviewer_sees_what_would_fail_or_exceed_a_quota() {
+    let server = Server::start(&[]).unwrap();
+    let files = Repository::of_teams(1);
+    files.run(&server, "apply --yes").ok();
+    run(&server, "key put prod/t0/config/pool 10").ok();
+    let (_, reviewer) = create_token(&server, "platform.plan", 0);
+    let (_, administrator) = create_token(&server, "vaylix", 0);
+    let write = |old: &str, new: &str| files.write("t0.yaml", &SHOP.replace("shop", "t0").replace(old, new));
+
+    write("50MiB", "10B");
+    for token in [&reviewer, &administrator] {
+        let plan = files.run_as(token, &server, "apply --plan --json").json();
+        assert!(plan["warnings"].to_string().contains("prod/t0/ already uses"), "{plan}");
+    }
+    write("# trust: [{issuer: k8s", "trust: [{issuer: k8s");
+    files
+        .run_as(&reviewer, &server, "apply --plan")
+        .failed(0, "no trust rule for programs uses the issuer k8s");
+    write("history: 7d", "history_bytes: 1KiB");
+    files.run_as(&reviewer, &server, "apply --plan").failed(1, "the history size must be");
 }
 
 /// Starts an apply, and returns when it has created another role.
@@ -299,6 +328,8 @@ fn an_apply_continues_after_a_kill_a_failover_and_a_transfer_and_trusts_no_stale
     let successor = caught_up_leader(&cluster);
     let stale = cluster.followers()[0];
     assert_eq!(cluster.nodes[stale].call(&Request::PauseReplication), Ok(Reply::Ok));
+    // No file lists the roles of the last apply.
+    files.write("platform.yaml", &PLATFORM.replace("whole_cluster: true", ""));
     files.write("new.yaml", "roles: {new: {}}\nowns: {}");
     files.run(cluster.server(successor).unwrap(), "apply --prune --yes").ok();
 

@@ -82,7 +82,7 @@ fn access_files_work_with_its_server() {
     access("vaylix", &["apply", "--prune", "--yes"]).ok();
     access("vaylix", &["diff"]).ok();
 
-    let reviewer = ctl::run(&server, "token create platform-plan").ok();
+    let reviewer = ctl::run(&server, "token create platform.plan").ok();
     access(reviewer.trim(), &["diff"]).failed(2, "servers before release 0.18");
 }
 

@@ -89,11 +89,11 @@ fn teams_are_added_checked_and_removed() {
     shell.run("vaylixctl access diff teams/*.yaml");
     assert!(!shell.run("vaylixctl access export").contains("billing"));
     assert!(shell.run("vaylixctl flag get new-checkout --set shop-prod").contains("25"));
-    shell.run_expecting(1, "vaylixctl user rights shop-oncall read prod/shop/secrets/db");
+    shell.run_expecting(1, "vaylixctl user rights shop.oncall read prod/shop/secrets/db");
 
     fs::write(shell.file("reference.yaml"), yaml(ACCESS_FILES)).unwrap();
     let differences = shell.run_expecting(1, "vaylixctl access diff reference.yaml");
-    assert!(differences.contains("+ role shop-devs: trust corp groups=shop-devs"), "{differences}");
+    assert!(differences.contains("+ role shop.devs: trust corp groups=shop-devs"), "{differences}");
 }
 
 #[test]

@@ -100,9 +100,12 @@ fn an_existing_application_must_have_what_is_requested() {
     assert!(create("--read config/ --write shop/ --no-token").ok().contains("client certificate"));
     run(&server, "grant add read short/? shop").ok();
     assert_eq!(create("--write shop/db/ --evaluate config/flags/ --print-token").ok(), "");
+    run(&server, "grant add read */shop/* shop").ok();
+    create("--read prod/shop/").ok();
     for (options, problem) in [
         ("--write config/", "lacks write on config/*;"),
         ("--read *", "lacks read on *;"),
+        ("--read prod/", "lacks read on prod/*;"),
         ("--read short/", "lacks read on short/*;"),
         ("--write shop/ --quota 1MiB", "lacks a quota on shop/;"),
     ] {

@@ -1,11 +1,15 @@
 //! Tests of plans, without a server.
 
+mod effects;
 mod plans;
 mod properties;
 mod reading;
+mod resets;
+
+use vaylix_backup::identity;
 
 use super::file::Files;
-use super::model::{ADMIN_ROLE, Grant, Link, Object, State};
+use super::model::{ADMIN_ROLE, Grant, Link, Object, State, StoredRule};
 use super::plan::{Plan, Pruning};
 use super::step::Step;
 use crate::files::{Format, parse_trees};
@@ -46,6 +50,7 @@ fn cluster(text: &str) -> State {
 
 /// Changes the state as a server does. Panics if the step changes nothing, more than it says, or would be refused.
 fn execute(state: &mut State, step: &Step) {
+    store_rule(state, step);
     let access = &mut state.access;
     let objects_of = |link: &Link| match link {
         Link::Holder { role, .. } => vec![link.subject(), Object::Role(role.clone())],
@@ -78,4 +83,48 @@ fn execute(state: &mut State, step: &Step) {
         }
     };
     assert!(is_valid, "{step:?}");
+}
+
+/// Keeps the times of the trust rules as a server does.
+fn store_rule(state: &mut State, step: &Step) {
+    let as_stored = |link: &Link, reset_at_ms| {
+        let Link::Trust { target, rule } = link else { return None };
+        let target = match target.clone() {
+            Object::Role(role) => identity::Target::Role(role),
+            Object::User(user) => identity::Target::User(user),
+        };
+        let issuer = rule.issuer.clone();
+        Some(identity::Rule { issuer, conditions: Vec::new(), target, created_at_ms: 0, reset_at_ms })
+    };
+
+    if let Step::Remove(link) = step {
+        state.rules.remove(link);
+    }
+    let Step::Add(link) = step else { return };
+    let Some(mut added) = as_stored(link, 0) else { return };
+    if !state.may_not_inherit_resets {
+        let existing: Vec<_> =
+            state.rules.iter().filter_map(|(link, stored)| as_stored(link, stored.reset_at_ms)).collect();
+        added.inherit_reset(existing.iter());
+    }
+    let created_at_ms = state.rules.values().map(|stored| stored.created_at_ms).max().unwrap_or(0) + 1;
+    state.rules.insert(
+        link.clone(),
+        StoredRule { id: String::new(), created_at_ms, reset_at_ms: added.reset_at_ms },
+    );
+}
+
+/// Applies a file with `--prune`, and returns the warnings of its plan.
+fn apply(state: &mut State, text: &str) -> Vec<String> {
+    let plan = Plan::new(&read(text), state, Pruning { allow_empty: true, ..PRUNE });
+    assert_eq!(plan.obstacles, [""; 0], "{text}");
+    plan.steps.iter().for_each(|step| execute(state, step));
+    plan.warnings
+}
+
+/// The warnings of a plan that contain this text.
+fn warnings_with(part: &str, text: &str, state: &State) -> Vec<String> {
+    let mut warnings = apply(&mut state.clone(), text);
+    warnings.retain(|warning| warning.contains(part));
+    warnings
 }

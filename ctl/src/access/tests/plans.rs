@@ -175,13 +175,16 @@ fn what_a_server_would_refuse_halfway_is_refused_first() {
         ("apps: {bob: {}}", "line 1: bob is a person"),
         ("apps: {root: {}}", "line 1: root is an administrator"),
         ("users: {anonymous: {}}", "line 1: the name anonymous is reserved"),
-        ("roles: {'a ': {}}", "line 1: a name can have"),
+        ("roles: {'a ': {}}", "line 1: a name must be"),
         ("users:\n  u: {roles: [typo]}", "line 2: the files do not list the role typo"),
-        ("apps: {a: {trust: [{issuer: k, when: [sub=*]}]}}", "line 1: a trust rule needs"),
+        ("apps: {a: {trust: [{issuer: k, when: [sub=*]}]}}", "line 1: each condition needs"),
         ("apps: {a: {trust: [{issuer: k, when: []}]}}", "line 1: a trust rule needs"),
         (&format!("roles: {{r: {{read: ['*a?{}*']}}}}", "a".repeat(63)), "line 1: a pattern segment"),
         ("prefixes: {new/: {flags: shop}}", "line 1: the flag set shop cannot be under both"),
         ("prefixes: {a/: {secrets: [usual, a, b, c, d, e]}}", "line 1: a prefix can have at most 32"),
+        ("prefixes: {a/: {history_bytes: 1KiB}}", "line 1: the history retention"),
+        ("prefixes: {a/: {history: 10ms}}", "line 1: the history retention"),
+        ("prefixes: {a/: {flags: x prod}}", "line 1: a flag set name"),
         (&format!("prefixes: {{{}}}", many.join(", ")), "needs 257 managed prefixes"),
     ] {
         let found = obstacles(text, &state, KEEP);
@@ -199,6 +202,7 @@ fn a_plan_warns_of_lost_history_masking_auditing_and_flags() {
         "prefix a/: auditing is turned off",
         "prefix a/: the flag set a is no longer served",
         "prefix a/b/: its history is erased",
+        "flag requests that name no set will fail, instead of using a, for: root",
     ];
     assert_eq!(Plan::new(&files, &state, KEEP).warnings, expected);
 }
@@ -247,4 +251,94 @@ fn a_caller_must_be_able_to_finish() {
             "{text}, {login:?}: {problem}"
         );
     }
+}
+
+#[test]
+fn a_role_with_a_wildcard_for_the_environment_is_of_the_team_that_it_names() {
+    for (pattern, prefix, is_own) in [
+        ("*/shop/config/*", "prod/shop/", true),
+        ("prod/*/config/*", "prod/shop/", true),
+        ("????/shop/*", "prod/shop/", true),
+        ("*:shop:config:*", "'prod:shop:'", true),
+        ("*/shop-eu/config/*", "prod/shop/", false),
+        ("*/shop-eu/*", "shop/", false),
+    ] {
+        let state = cluster(&format!("roles: {{shop-old: {{read: ['{pattern}']}}}}"));
+        let renamed = format!("roles: {{shop-new: {{}}}}\nowns: {{names: [shop-*], prefixes: [{prefix}]}}");
+        assert_eq!(obstacles(&renamed, &state, PRUNE).is_empty(), is_own, "{pattern} under {prefix}");
+    }
+}
+
+#[test]
+fn files_for_the_whole_cluster_report_what_they_neither_list_nor_own() {
+    let mut state = cluster(
+        "roles: {a-old: {}, admin: {trust: [{issuer: k, when: [a=b]}]}}\napps: {debug: {read: [a/*]}}\nusers: {kept: {}}",
+    );
+    state.people.insert("ann".to_owned(), vec!["debug".to_owned()]);
+    let text = "roles: {a-new: {}}\nusers: {kept: {}}\nowns: {names: [a-*]}";
+    let plan = |declaration: &str| Plan::new(&read(&format!("{text}\n{declaration}")), &state, PRUNE);
+
+    let whole = plan("whole_cluster: true");
+    let subjects: Vec<_> = whole.drift.iter().map(|line| line.split(" (").next().unwrap()).collect();
+    assert_eq!(
+        subjects,
+        ["role debug", "user debug", "user root", "user root: role admin", "role admin: trust k a=b"]
+    );
+    assert_eq!(lines(&whole), ["+ role a-new", "- role a-old"]);
+    assert_eq!(whole.warnings, [""; 0]);
+
+    assert_eq!(plan("").drift, [""; 0]);
+    assert_eq!(plan("whole_cluster: false").id, plan("").id);
+}
+
+#[test]
+fn a_prefix_that_is_pruned_inside_another_keeps_its_history() {
+    let mut state =
+        cluster("prefixes: {a/: {history: 1d}, a/b/: {history: 1d, secrets: [x]}, c/: {history: 1d}}");
+    state.empty_prefixes.extend(["a/b/".to_owned(), "c/".to_owned()]);
+    let expected = [
+        "prefix a/b/: its history stays, under the settings of the enclosing prefix",
+        "prefix a/b/: secret patterns are removed, which can unmask keys and their history",
+        "prefix c/: its history is erased",
+    ];
+    let files = read("prefixes: {a/: {history: 1d}}\nowns: {prefixes: ['*']}");
+    assert_eq!(Plan::new(&files, &state, PRUNE).warnings, expected);
+}
+
+#[test]
+fn different_rules_are_shown_differently() {
+    let shown = |issuer: &str, when: &str| {
+        let text = format!("users: {{u: {{trust: [{{issuer: {issuer}, when: [{when}]}}]}}}}");
+        lines(&Plan::new(&read(&text), &new_cluster(), KEEP)).pop().unwrap()
+    };
+    for (issuer, when, expected) in [
+        ("k", "a=1, b=2", "k a=1 b=2"),
+        ("k", "a=1 b=2", r#"k a="1 b=2""#),
+        ("k a=1", "b=2", r#""k a=1" b=2"#),
+        ("k", r#"'a="1', 'b=2"'"#, r#"k a="\"1" b=2""#),
+        ("k", "a=b=1", "k a=b=1"),
+        ("k", "{claim: a=b, value: 1}", r#"k "a=b"=1"#),
+    ] {
+        assert_eq!(shown(issuer, when), format!("+ user u: trust {expected}"));
+    }
+}
+
+#[test]
+fn the_id_hashes_drift_without_quotes() {
+    let plan = |when: &str| {
+        let state = cluster(&format!("roles: {{admin: {{trust: [{{issuer: k, when: [{when}]}}]}}}}"));
+        Plan::new(&read("users: {root: {roles: [admin]}}"), &state, KEEP)
+    };
+    let one = plan("a=1 b=2");
+    let two = plan("a=1, b=2");
+    assert_ne!(one.drift, two.drift);
+    assert_eq!(one.id, two.id);
+}
+
+#[test]
+fn a_question_mark_covers_nothing_in_the_order_of_steps() {
+    // The steps are part of the ID, so they stay as in release 0.18, although `a?` covers `ab`.
+    let state = cluster("roles: {r: {read: [a?]}}\nusers: {old: {roles: [r]}}");
+    let files = read("roles: {r: {read: [a?, ab]}}\nusers: {old: {}}");
+    assert_eq!(lines(&Plan::new(&files, &state, KEEP)), ["- user old: role r", "+ role r: read on ab"]);
 }

@@ -7,11 +7,11 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::TestRunner;
+use vaylix_rules::glob::Pattern;
 
 use super::{KEEP, cluster, execute, new_cluster, read};
 use crate::access::export::export;
 use crate::access::model::*;
-use crate::access::pattern;
 use crate::access::plan::{Plan, Pruning};
 use crate::files::passwords::usual_patterns;
 use crate::files::tests::fixed_seed;
@@ -121,7 +121,7 @@ fn rights(access: &Access) -> BTreeSet<(String, &'static str, &'static str)> {
                 ("evaluate", _) => &["evaluate"],
                 _ => &[],
             };
-            for key in KEYS.into_iter().filter(|key| pattern::matches(&grant.pattern, key)) {
+            for key in KEYS.into_iter().filter(|key| Pattern::new(&grant.pattern).matches(key)) {
                 rights.extend(permissions.iter().map(|permission| (login.clone(), *permission, key)));
             }
         }
@@ -221,13 +221,6 @@ fn the_check_notices_a_grant_that_is_removed_too_early() {
     check_with_first_step("role r: read on a/*");
 }
 
-#[test]
-fn each_byte_that_is_not_text_is_one_character() {
-    let key = pattern::text_of(b"a\xe2\x82");
-    assert!(pattern::matches("a??", &key));
-    assert!(!pattern::matches("a?", &key));
-}
-
 proptest! {
     #![proptest_config(fixed_seed())]
 
@@ -248,28 +241,5 @@ proptest! {
     fn every_other_cluster_differs_from_an_export(state in state(), other in state()) {
         let plan = Plan::new(&read(&whole_export(&state)), &other, KEEP);
         prop_assert_eq!(plan.steps.is_empty() && plan.drift.is_empty(), state.access == other.access);
-    }
-
-    #[test]
-    fn patterns_match_as_their_definition_says(pattern in "[aé*?]{0,5}", other in "[aé*?]{0,3}", key in "[aé]{0,5}") {
-        prop_assert_eq!(pattern::matches(&pattern, &key), is_match(&pattern, &key));
-        if is_match(&other, &key) {
-            prop_assert!(is_match(&pattern, &key) || !pattern::includes(&pattern, &other));
-            prop_assert!(!is_match(&pattern, &key) || pattern::may_overlap(&pattern, &other));
-        }
-    }
-}
-
-fn is_match(pattern: &str, key: &str) -> bool {
-    let mut pattern_rest = pattern.chars();
-    let mut key_rest = key.chars();
-    match (pattern_rest.next(), key_rest.next()) {
-        (Some('*'), found) => {
-            is_match(pattern_rest.as_str(), key) || found.is_some() && is_match(pattern, key_rest.as_str())
-        }
-        (Some(wanted), Some(found)) => {
-            (wanted == '?' || wanted == found) && is_match(pattern_rest.as_str(), key_rest.as_str())
-        }
-        (wanted, found) => wanted == found,
     }
 }

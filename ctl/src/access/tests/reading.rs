@@ -38,6 +38,9 @@ fn an_error_names_its_line_and_no_value() {
         ("prefixes:\n  a/: {history: off, flags: a}", "line 2: a flag set requires history"),
         ("prefixes:\n  a/: {quota: 5ec2e7}", "line 2: `quota`: "),
         ("prefixes:\n  a/: {quota: 0}", "line 2: `quota` must not be zero"),
+        ("roles:\n  r:\n    read: [*/shop/*]", "begins with * or & needs quotes"),
+        ("roles:\n  r:\n    read: [*]", "begins with * or & needs quotes"),
+        ("whole_cluster: 5ec2e7", "line 1: `whole_cluster` must be true or false"),
         ("owns:\n  prefixes: ['']", "line 2: `prefixes` has a value that is empty"),
     ] {
         let problem = try_read(text).expect_err(text);
@@ -49,7 +52,7 @@ fn an_error_names_its_line_and_no_value() {
 fn a_file_that_is_cut_off_at_any_byte_prunes_nothing() {
     let mut state = cluster(SHOP);
     state.empty_prefixes = state.access.prefixes().into_iter().map(str::to_owned).collect();
-    let exported = export(&state, &["shop-*".to_owned()], &["prod/".to_owned()]).unwrap();
+    let exported = export(&state, &["shop.*".to_owned()], &["prod/".to_owned()]).unwrap();
 
     for text in [SHOP, &exported] {
         for (end, _) in text.char_indices() {
@@ -68,4 +71,39 @@ fn a_file_that_begins_with_what_it_owns_warns_when_it_prunes() {
     assert!(warnings("owns: {names: [a-*]}\nroles: {a-1: {}}").contains("make `owns` its last section"));
     assert_eq!(warnings("owns: {names: [a-*]}\nroles: {a-1: {}, a-2: {}}"), "");
     assert_eq!(warnings("roles: {a-1: {}}\nowns: {names: [a-*]}"), "");
+}
+
+#[test]
+fn a_file_of_several_documents_can_prune_if_the_last_one_has_owns() {
+    assert!(read("roles: {a: {}}\n---\nroles: {b: {}}\nowns: {}").check_can_prune().is_ok());
+    assert!(read("roles: {a: {}}\nowns: {}\n---\nroles: {b: {}}").check_can_prune().is_err());
+}
+
+#[test]
+fn a_likely_slip_has_a_warning_with_its_line() {
+    let rule = |when: &str| format!("apps:\n  a: {{trust: [{{issuer: k, when: [{when}]}}]}}");
+    for (text, expected) in [
+        ("roles:\n  r: {read: [a/* b/*]}", "line 2: an item contains a space"),
+        ("roles:\n  r: {read: ['a/*,b/*']}", "line 2: an item contains a space or a comma"),
+        ("roles:\n  r: {read: ['!a/*']}", "line 2: !a/* excludes nothing"),
+        (
+            "prefixes:\n  a/:\n    secrets:\n    - a/*password\n      - a/*token",
+            "line 3: an item contains a space",
+        ),
+        ("prefixes:\n  a/: {secrets: ['!public']}", "line 2: a leading ! excludes nothing"),
+        ("prefixes:\n  a/: {flags: off}", "line 2: `flags` is the name of a flag set"),
+        ("prefixes:\n  a/: {flags: false}", "line 2: `flags` is the name of a flag set"),
+        ("owns:\n  names: [a.*\n    b.*]", "line 2: an item contains a space"),
+        ("owns:\n  names: ['!a.boss']", "line 2: a leading ! excludes nothing"),
+        (&rule("environment=prod repository_id=7"), "line 2: a value contains a space and NAME="),
+        (&rule("ref=main, ref=release"), "line 2: a token must satisfy all conditions"),
+        (&rule("ref!=main"), "line 2: a condition cannot be negated"),
+        (&rule("ref=*main"), "line 2: only a final * is a wildcard"),
+    ] {
+        let warnings = read(text).warnings;
+        assert!(matches!(&warnings[..], [only] if only.contains(expected)), "{text}: {warnings:?}");
+    }
+    for text in [SHOP, &rule("groups=Shop Admins, groups=ops"), &rule("sub=repo:a*, sub=repo:ab")] {
+        assert_eq!(read(text).warnings, [""; 0], "{text}");
+    }
 }

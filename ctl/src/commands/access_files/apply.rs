@@ -25,7 +25,8 @@ const STEPS_PER_TOKEN: usize = 200;
 pub(super) async fn run(mut session: Session, files: &Files, options: &Apply) -> Result<(), Error> {
     let pruning = options.source.pruning;
     let (mut state, caller) = state::read(&mut session, pruning).await?;
-    let plan = Plan::new(files, &state, pruning);
+    state::add_releases(&mut session.client, &mut state, files).await?;
+    let mut plan = Plan::new(files, &state, pruning);
 
     if let Some(expected) = &options.expect {
         check_id(&plan, expected)?;
@@ -38,7 +39,8 @@ pub(super) async fn run(mut session: Session, files: &Files, options: &Apply) ->
         caller.check(&plan, &state.access).map_err(|problem| refusal(&[problem]))?;
         check_not_in_maintenance(&mut session).await?;
     }
-    requests::validate(&mut session, &plan.steps, (files, &state), &caller).await?;
+    let warnings = requests::validate(&mut session, &plan.steps, (files, &state), &caller).await?;
+    plan.warnings.extend(warnings);
 
     let mut report = Report::of(&plan);
     report.lost_keys = Some(leases::lost_keys(&mut session.client, &state, &plan.after).await?);
@@ -55,7 +57,14 @@ pub(super) async fn run(mut session: Session, files: &Files, options: &Apply) ->
 
         // The question may have been open for a long time.
         (state, _) = state::read(&mut session, pruning).await?;
-        check_id(&Plan::new(files, &state, pruning), &plan.id)?;
+        state::add_releases(&mut session.client, &mut state, files).await?;
+        let current = Plan::new(files, &state, pruning);
+        check_id(&current, &plan.id)?;
+
+        // The ID does not cover resets or people.
+        for warning in current.warnings.iter().filter(|warning| !plan.warnings.contains(warning)) {
+            print_status(&format!("warning: {}", escaped(warning)))?;
+        }
     } else {
         print_status(&format!("at {}:", session.cluster()))?;
         report.warn()?;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vaylix_admin_proto::v1::{ListLeasesRequest, ListLocksRequest, Lock};
 use vaylix_proto::Permission;
+use vaylix_rules::glob::Pattern;
 
 use crate::access::model::{Access, Grant, State};
-use crate::access::pattern;
 use crate::connection::Client;
 use crate::error::Error;
 use crate::render;
@@ -48,10 +48,10 @@ pub(super) async fn lost_keys(
 
 fn may_write(grants: &[&Grant], lock: &Lock) -> bool {
     let key = match vaylix_settings::unescape(&lock.key) {
-        Ok(bytes) if lock.escaped => pattern::text_of(&bytes),
-        _ => lock.key.clone(),
+        Ok(bytes) if lock.escaped => bytes,
+        _ => lock.key.clone().into_bytes(),
     };
     grants.iter().any(|grant| {
-        grant.is_admin() || grant.is(Permission::Write) && pattern::matches(&grant.pattern, &key)
+        grant.is_admin() || grant.is(Permission::Write) && Pattern::new(&grant.pattern).matches_bytes(&key)
     })
 }

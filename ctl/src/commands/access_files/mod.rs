@@ -16,7 +16,7 @@ use super::configuration::{check_can_confirm_plan, status_of_comparison};
 use super::{Session, open_session};
 use crate::access::export::export;
 use crate::access::file::Files;
-use crate::access::pattern;
+use crate::access::model::ALL;
 use crate::access::plan::{Plan, Pruning, unchecked_administrators};
 use crate::error::Error;
 use crate::files::export::Target;
@@ -31,7 +31,6 @@ pub(super) fn run(verb: &AccessVerb, global: &Global, ui: Ui) -> Result<(), Erro
     let open = || {
         let (mut session, ..) = open_session(global, ui, &runtime, true)?;
         session.client.refuse_stale_data();
-        session.client.wait_for_leader();
         Ok::<_, Error>(session)
     };
 
@@ -69,7 +68,8 @@ fn read(source: &Source) -> Result<Files, Error> {
 
 /// Prints the differences, and returns whether there are any.
 async fn differs(mut session: Session, files: &Files, pruning: Pruning) -> Result<bool, Error> {
-    let (state, _) = state::read(&mut session, pruning).await?;
+    let (mut state, _) = state::read(&mut session, pruning).await?;
+    state::add_releases(&mut session.client, &mut state, files).await?;
     let plan = Plan::new(files, &state, pruning);
     let report = Report::of(&plan);
 
@@ -105,7 +105,7 @@ fn target(path: &Path, may_replace: bool) -> Result<Target<'_>, Error> {
 async fn write(mut session: Session, choice: &Export, target: &Target<'_>) -> Result<(), Error> {
     let (state, _) = state::read(&mut session, Pruning::default()).await?;
 
-    let everything = [pattern::ALL.to_owned()];
+    let everything = [ALL.to_owned()];
     let text = match (&choice.name[..], &choice.prefix[..]) {
         ([], []) => export(&state, &everything, &everything),
         (names, prefixes) => export(&state, names, prefixes),

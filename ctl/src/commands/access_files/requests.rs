@@ -1,5 +1,7 @@
 //! Sends the steps of a plan, or has the server check them.
 
+use std::collections::BTreeSet;
+
 use vaylix_admin_proto::v1 as api;
 use vaylix_proto::Permission;
 use vaylix_settings::Unit;
@@ -14,26 +16,31 @@ use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::render::escaped;
 
-/// Checks the lengths, issuers, settings and quotas of a plan, which only an administrator may do.
+/// Checks the lengths, issuers, settings and quotas of a plan, and returns warnings. Only an administrator may ask
+/// the server to validate a change.
 pub(super) async fn validate(
     session: &mut Session,
     steps: &[Step],
     (files, state): (&Files, &State),
     caller: &Caller,
-) -> Result<(), Error> {
+) -> Result<Vec<String>, Error> {
     if !caller.has(Permission::Admin) {
-        return Ok(());
+        let mut warnings = unknown_issuers(steps, files, state);
+        warnings.extend(exceeded_quotas(&mut session.client, steps).await?);
+        return Ok(warnings);
     }
     validate_lengths(&mut session.client, steps, files).await?;
     validate_issuers(&mut session.client, steps, files).await?;
 
+    let mut warnings = Vec::new();
     for step in steps {
         let (prefix, checked) = match step {
             Step::SetPrefix { prefix, after, .. } => {
                 (prefix, validate_settings(&mut session.client, prefix, state, after).await)
             }
             Step::SetQuota { prefix, after, .. } => {
-                (prefix, usage::plan_quota(session, prefix, after.unwrap_or(0)).await.map(drop))
+                let checked = usage::validate_quota(session, prefix, after.unwrap_or(0)).await;
+                (prefix, checked.map(|(_, warning)| warnings.extend(warning)))
             }
             _ => continue,
         };
@@ -44,7 +51,53 @@ pub(super) async fn validate(
             checked => checked?,
         }
     }
-    Ok(())
+    Ok(warnings)
+}
+
+/// Without `admin`, an issuer is known only from the trust rules that use it.
+fn unknown_issuers(steps: &[Step], files: &Files, state: &State) -> Vec<String> {
+    let mut known: BTreeSet<_> = state.rules.keys().filter_map(issuer_use).collect();
+
+    let mut warnings = Vec::new();
+    for step in steps {
+        if let Step::Add(link) = step
+            && let Some((issuer, logins)) = issuer_use(link)
+            && known.insert((issuer, logins))
+        {
+            warnings.push(format!(
+                "{}: no trust rule for {logins} uses the issuer {issuer} yet; the apply fails unless that issuer \
+                 is set up for them, which only an administrator's plan checks",
+                files.place_of_link(link)
+            ));
+        }
+    }
+    warnings
+}
+
+/// The issuer of a trust rule, and whom the rule is for.
+fn issuer_use(link: &Link) -> Option<(&str, &'static str)> {
+    match link {
+        Link::Trust { target: Object::Role(_), rule } => Some((&rule.issuer, "people")),
+        Link::Trust { target: Object::User(_), rule } => Some((&rule.issuer, "programs")),
+        Link::Grant { .. } | Link::Holder { .. } => None,
+    }
+}
+
+/// Without `read`, usage is known only for prefixes that are managed, have a quota, or have a `write` grant.
+async fn exceeded_quotas(client: &mut Client, steps: &[Step]) -> Result<Vec<String>, Error> {
+    if !steps.iter().any(|step| matches!(step, Step::SetQuota { after: Some(_), .. })) {
+        return Ok(Vec::new());
+    }
+    let known = client.call(Kind::READ, api::GetTeamUsageRequest::default()).await?.prefixes;
+
+    let mut warnings = Vec::new();
+    for step in steps {
+        let Step::SetQuota { prefix, after: Some(quota_bytes), .. } = step else { continue };
+        let inside = known.iter().filter(|used| used.prefix.starts_with(prefix));
+        let used_bytes = inside.map(|used| used.used_bytes).max().unwrap_or(0);
+        warnings.extend(usage::excess_warning(prefix, used_bytes, *quota_bytes));
+    }
+    Ok(warnings)
 }
 
 async fn validate_lengths(client: &mut Client, steps: &[Step], files: &Files) -> Result<(), Error> {
@@ -163,7 +216,7 @@ async fn remove(client: &mut Client, link: Link, state: &State) -> Result<(), Er
         }
         Link::Holder { user, role } => change(client, api::RevokeRoleRequest { role, user }).await,
         Link::Trust { .. } => {
-            let id = state.rule_ids.get(&link).expect("a plan removes only rules of its state").clone();
+            let id = state.rules.get(&link).expect("a plan removes only rules of its state").id.clone();
             change(client, api::RemoveTrustRuleRequest { id }).await
         }
     }

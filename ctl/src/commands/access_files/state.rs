@@ -6,9 +6,11 @@ use vaylix_admin_proto::v1 as api;
 use vaylix_proto::{Code, Permission};
 
 use crate::access::caller::{Caller, Login};
-use crate::access::model::{Condition, FlagSet, Grant, History, Link, Object, Rule, Settings, State};
+use crate::access::file::Files;
+use crate::access::model::{FlagSet, Grant, History, Link, Object, Settings, State};
 use crate::access::plan::Pruning;
 use crate::commands::Session;
+use crate::commands::identity::resets::stored_rule;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::password::{is_jwt, is_token};
@@ -46,6 +48,26 @@ pub(super) async fn read(session: &mut Session, pruning: Pruning) -> Result<(Sta
         state.empty_prefixes = empty_prefixes(client, &state).await?;
     }
     Ok((state, caller))
+}
+
+/// Finds out whether new trust rules inherit resets. That asks every member, so it is done only if it matters.
+pub(super) async fn add_releases(client: &mut Client, state: &mut State, files: &Files) -> Result<(), Error> {
+    if !files.adds_rule(&state.access) || state.rules.values().all(|rule| rule.reset_at_ms == 0) {
+        return Ok(());
+    }
+
+    // Any member may be the leader by the time of the apply.
+    let members =
+        client.call(Kind::READ, api::GetUpgradeRequest {}).await?.upgrade.unwrap_or_default().members;
+    state.may_not_inherit_resets =
+        members.is_empty() || !members.iter().all(|member| inherits_resets(&member.version));
+    Ok(())
+}
+
+/// The version is empty if the member does not respond.
+fn inherits_resets(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    numbers[..] >= [0, 19][..]
 }
 
 async fn caller(client: &mut Client) -> Result<Caller, Error> {
@@ -89,17 +111,8 @@ async fn add_objects(client: &mut Client, state: &mut State) -> Result<(), Error
         access.objects.insert(Object::User(user.name));
     }
 
-    for rule in rules {
-        let target = if rule.user.is_empty() { Object::Role(rule.role) } else { Object::User(rule.user) };
-        let conditions = rule
-            .conditions
-            .into_iter()
-            .map(|api::ClaimCondition { claim, value }| Condition { claim, value });
-        let link =
-            Link::Trust { target, rule: Rule { issuer: rule.issuer, conditions: conditions.collect() } };
-        access.links.insert(link.clone());
-        state.rule_ids.insert(link, rule.id);
-    }
+    state.rules = rules.into_iter().map(stored_rule).collect();
+    access.links.extend(state.rules.keys().cloned());
     Ok(())
 }
 
@@ -129,4 +142,15 @@ async fn empty_prefixes(client: &mut Client, state: &State) -> Result<BTreeSet<S
         return Ok(prefixes.into_iter().map(str::to_owned).collect());
     }
     Ok(empty.into_iter().map(|empty| empty.prefix).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::inherits_resets;
+
+    #[test]
+    fn resets_are_inherited_since_release_0_19() {
+        assert!(["0.19.0", "0.19.0-rc.1", "0.100.2", "1.0.0"].into_iter().all(inherits_resets));
+        assert!(!["", "0.9.0", "0.18.7"].into_iter().any(inherits_resets));
+    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use vaylix_admin_proto::v1::*;
 
 use super::options::{IssuerSettings, IssuerVerb};
-use super::read;
+use super::{read, resets};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -26,6 +26,9 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &IssuerVerb) ->
             let effect = format!(
                 "issuer {name} and its trust rules will be deleted, and their logins will be terminated"
             );
+            resets::warn_of_removal(&resets::visible_rules(&mut session).await?, |rule| {
+                rule.issuer == *name
+            })?;
             session.confirm(&effect, &format!("Delete issuer {name}")).await?;
             session
                 .change(DeleteIssuerRequest { name: name.clone() }, &format!("issuer {name} deleted"))

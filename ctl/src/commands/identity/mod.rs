@@ -2,6 +2,7 @@
 
 pub(super) mod issuers;
 mod options;
+pub(super) mod resets;
 pub(super) mod trust;
 
 use std::io::Read as _;

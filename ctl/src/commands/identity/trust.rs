@@ -7,6 +7,8 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::TrustVerb;
 use super::read;
+use super::resets::{condition, visible_rules, warn_of_addition, warn_of_removal};
+use crate::access::slips;
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -24,17 +26,19 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
                 user: rule.holder.clone().unwrap_or_default(),
                 role: rule.role.clone().unwrap_or_default(),
             };
+            let earlier = visible_rules(&mut session).await?;
             let answer = session.client.call(Kind::CHANGE, message).await?;
-            for ClaimCondition { claim, value } in &rule.conditions {
-                if value.strip_suffix('*').unwrap_or(value).contains('*') {
-                    let problem = "only a final * is a wildcard; any other matches a literal *";
-                    print_status(&escaped(&format!("warning: {claim}={value}: {problem}")))?;
-                }
+            let added = answer.rule.clone().unwrap_or_default();
+
+            for slip in slips::of_conditions(&rule.conditions.iter().map(condition).collect()) {
+                print_status(&escaped(&format!("warning: {}: {slip}", conditions(&added))))?;
             }
-            session.ui.show(&answer, &describe(&answer.rule.clone().unwrap_or_default()))
+            warn_of_addition(&earlier, &added)?;
+            session.ui.show(&answer, &describe(&added))
         }
         TrustVerb::List => {
-            let all = rules(&mut session).await?;
+            let all =
+                session.client.list(|page| ListTrustRulesRequest { page }, |all| &mut all.next_token).await?;
             let row = |rule: &TrustRule| {
                 vec![
                     rule.id.clone(),
@@ -51,7 +55,9 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
         }
         TrustVerb::Remove { id } => {
             let effect = "the rule will be removed, and the access that it grants will end at once";
-            confirm(&mut session, id, effect, "Remove").await?;
+            let all = visible_rules(&mut session).await?;
+            warn_of_removal(&all, |rule| rule.id == *id)?;
+            confirm(&session, &all, id, effect, "Remove").await?;
             session
                 .change(RemoveTrustRuleRequest { id: id.clone() }, &format!("trust rule {id} removed"))
                 .await
@@ -59,7 +65,8 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
         TrustVerb::Reset { id } => {
             let effect =
                 "the rule will reject all tokens issued until now, and its logins will be terminated";
-            confirm(&mut session, id, effect, "Reset").await?;
+            let all = visible_rules(&mut session).await?;
+            confirm(&session, &all, id, effect, "Reset").await?;
             session.change(ResetTrustRuleRequest { id: id.clone() }, &format!("trust rule {id} reset")).await
         }
         TrustVerb::Check { file, for_user } => {
@@ -79,14 +86,15 @@ pub(in crate::commands) fn check_file_name(file: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-async fn rules(session: &mut Session) -> Result<ListTrustRulesResponse, Error> {
-    session.client.list(|page| ListTrustRulesRequest { page }, |all| &mut all.next_token).await
-}
-
-async fn confirm(session: &mut Session, id: &str, effect: &str, verb: &str) -> Result<(), Error> {
+async fn confirm(
+    session: &Session,
+    all: &[TrustRule],
+    id: &str,
+    effect: &str,
+    verb: &str,
+) -> Result<(), Error> {
     // The server refuses an unknown id and a missing permission, and audits the attempt.
-    let all = crate::commands::access::unless_denied(rules(session).await)?.unwrap_or_default();
-    let effect = match all.rules.iter().find(|rule| rule.id == id) {
+    let effect = match all.iter().find(|rule| rule.id == id) {
         Some(rule) => format!("{}\n{effect}", describe(rule)),
         None => format!("trust rule {id} was not found in the rule list"),
     };
@@ -99,7 +107,7 @@ fn describe(rule: &TrustRule) -> String {
 }
 
 fn conditions(rule: &TrustRule) -> String {
-    let texts = rule.conditions.iter().map(|ClaimCondition { claim, value }| format!("{claim}={value}"));
+    let texts = rule.conditions.iter().map(|listed| condition(listed).to_string());
     texts.collect::<Vec<_>>().join(" ")
 }
 

@@ -5,8 +5,9 @@ use vaylix_testkit::{Server, ctl};
 
 use super::people::log_in;
 use super::provider::Provider;
-use super::{set_issuer, text, trust, user_of};
+use super::{create_user, set_issuer, text, trust, user_of};
 use crate::access_files::Repository;
+use crate::tokens::change;
 
 const FILE: &str = "
 roles:
@@ -44,4 +45,48 @@ fn trust_rules_are_replaced_and_people_are_no_drift() {
 
     files.write("all.yaml", &FILE.replace("groups=ops", "groups=others"));
     files.run_as(&ann, &server, "apply --yes").failed(1, "from your own login");
+}
+
+#[test]
+fn a_reset_outlasts_an_edit_and_a_restore_and_its_loss_has_a_warning() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    set_issuer(&server, &provider);
+    let files = Repository::with("all.yaml", &FILE.replace("web-1", "web-*"));
+    files.run(&server, "apply --yes").ok();
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+    let rule_id = || {
+        let listed = ctl::run(&server, "trust list --json").json();
+        text(&listed["rules"].as_array().unwrap().iter().find(|rule| rule["user"] == "web").unwrap()["id"])
+    };
+
+    let stolen = provider.token(&json!({ "sub": "web-1" }));
+    assert_eq!(user_of(&server, &stolen).as_deref(), Ok("web"));
+    ctl::run(&server, &format!("trust reset {} --yes", rule_id())).ok();
+
+    files.write("all.yaml", FILE);
+    let applied = files.run(&server, "apply --yes");
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+    assert!(!applied.failed(0, "removing a trust rule").contains("reset"));
+
+    change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+
+    files.write("all.yaml", &FILE.replace("  web:", "  site:"));
+    files.run(&server, "apply --prune --plan").fails(0, &["for user web is lost", "the new rules for site"]);
+
+    let added = ctl::run(&server, "trust add corp sub=web-1 --user web").failed(0, "");
+    assert!(!added.contains("reset"), "{added}");
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+    create_user(&server, "other");
+    ctl::run(&server, "trust add corp sub=web-1 --user other")
+        .failed(0, "the new rules for other do not inherit");
+
+    for (user, removal) in [("a", "trust remove ID"), ("b", "user drop b"), ("c", "issuer delete corp")] {
+        create_user(&server, user);
+        let id = trust(&server, ("sub", user), "user", user);
+        ctl::run(&server, &format!("trust reset {id} --yes")).ok();
+        let command = format!("{} --yes", removal.replace("ID", &id));
+        ctl::run(&server, &command).failed(0, &format!("for user {user} is lost"));
+    }
 }

@@ -1,0 +1,110 @@
+//! Finds the changes of trust rules after which a JWT that `trust reset` has ended may work again.
+//!
+//! A reset is stored in its rule, and a new rule inherits it only from rules with the same issuer and user. So a JWT
+//! can return in two ways: through a new rule with an earlier reset, or later, once no rule stores the reset. Neither
+//! warning compares conditions, because the rule that matched the JWT may have been edited since.
+//!
+//! Rules for people do not count. Their ID tokens are never accepted from a client, so none can be replayed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::effects::listed;
+use super::model::{Access, Link, State, StoredRule};
+use crate::render::time::timestamp;
+
+/// The trust rules of a cluster.
+pub(crate) type Rules = BTreeMap<Link, StoredRule>;
+
+/// The warnings for a change of the rules.
+pub(crate) fn losses(before: &Rules, after: &Rules) -> Vec<String> {
+    let present = latest(before);
+    let kept = latest(after);
+    let mut warnings = Vec::new();
+
+    for (&(issuer, user), &reset_at_ms) in &present {
+        if kept.get(&(issuer, user)).is_none_or(|kept_ms| *kept_ms < reset_at_ms) {
+            warnings.push(format!(
+                "the reset of {} for user {user} is lost; a new rule for {issuer} can accept the JWTs that it has \
+                 ended, unless you run `vaylixctl trust reset` for that rule too",
+                timestamp(reset_at_ms)
+            ));
+        }
+    }
+
+    let mut latest_by_issuer = BTreeMap::new();
+    for (&(issuer, user), &reset_at_ms) in &present {
+        let latest = latest_by_issuer.entry(issuer).or_insert((reset_at_ms, user));
+        *latest = (reset_at_ms, user).max(*latest);
+    }
+    for (issuer, (reset_at_ms, reset_user)) in latest_by_issuer {
+        let is_exposed = |(link, stored): &(&Link, &StoredRule)| {
+            stored.reset_at_ms < reset_at_ms && !before.contains_key(link)
+        };
+        let exposed = after.iter().filter(is_exposed).filter_map(|(link, _)| link.program_rule());
+        let users: BTreeSet<_> =
+            exposed.filter(|(_, rule)| rule.issuer == issuer).map(|(user, _)| user).collect();
+        if users.is_empty() {
+            continue;
+        }
+
+        let cause =
+            if users.contains(reset_user) { " while a node may run a release before 0.19" } else { "" };
+        warnings.push(format!(
+            "the new rules for {} do not inherit the reset of {} for user {reset_user}{cause}; if they match a JWT \
+             of {issuer} that it has ended, run `vaylixctl trust reset` for them too",
+            listed(&users),
+            timestamp(reset_at_ms)
+        ));
+    }
+    warnings
+}
+
+/// The warnings for a plan.
+pub(super) fn warnings(state: &State, after: &Access) -> Vec<String> {
+    let rules = rules_after(state, after);
+    let mut warnings = losses(&state.rules, &rules);
+
+    // An edited rule can inherit the later reset of another rule, and then refuses healthy programs.
+    let mut added = rules;
+    added.retain(|link, _| !state.rules.contains_key(link));
+    let inherited = latest(&added);
+    for (link, stored) in state.rules.iter().filter(|(link, _)| !after.links.contains(link)) {
+        if let Some((user, rule)) = link.program_rule()
+            && let Some(&reset_at_ms) = inherited.get(&(&*rule.issuer, user))
+            && reset_at_ms > stored.reset_at_ms
+        {
+            warnings.push(format!(
+                "{link}: its replacement inherits the reset of another rule, and refuses JWTs that were issued \
+                 until {}",
+                timestamp(reset_at_ms)
+            ));
+        }
+    }
+    warnings
+}
+
+/// The rules for programs after a plan. It adds a rule before it removes any with the same issuer and user.
+fn rules_after(state: &State, after: &Access) -> Rules {
+    let inheritable = if state.may_not_inherit_resets { BTreeMap::new() } else { latest(&state.rules) };
+
+    let mut rules = Rules::new();
+    for link in &after.links {
+        let Some((user, rule)) = link.program_rule() else { continue };
+        let reset_at_ms = inheritable.get(&(&*rule.issuer, user)).copied().unwrap_or(0);
+        let new = StoredRule { reset_at_ms, ..StoredRule::default() };
+        rules.insert(link.clone(), state.rules.get(link).cloned().unwrap_or(new));
+    }
+    rules
+}
+
+/// The time of the latest reset, by issuer and user. Those without a reset are left out.
+fn latest(rules: &Rules) -> BTreeMap<(&str, &str), u64> {
+    let mut latest = BTreeMap::new();
+    for (link, stored) in rules.iter().filter(|(_, stored)| stored.reset_at_ms > 0) {
+        if let Some((user, rule)) = link.program_rule() {
+            let time_ms = latest.entry((&*rule.issuer, user)).or_default();
+            *time_ms = stored.reset_at_ms.max(*time_ms);
+        }
+    }
+    latest
+}
