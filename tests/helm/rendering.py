@@ -35,6 +35,8 @@ def wrong_values_are_refused() -> None:
         ({"tls": {"secret": "tls"}}, "tls.mode=secret"),
         ({"tls": {"mode": "certManager"}}, "tls.issuerRef.name"),
         ({"archive": {"location": "s3://bucket/path"}}, "archive.secret"),
+        ({"etcd": {"clientCaSecret": "ca"}}, "requires etcd.enabled"),
+        ({"etcd": {"enabled": True, "clientCaSecret": "ca"}, "tls": {"mode": "off"}}, "and TLS"),
         ({"archive": {"secret": "archive"}}, "archive.location"),
         ({"archive": {"location": "s3://bucket/path", "volumeClaim": "claim"}}, "mutually exclusive"),
         ({"clusterSecretKeys": ["password"]}, "clusterSecretKeys"),

@@ -7,7 +7,7 @@ SMALL_REQUESTS = {"requests": {"cpu": "50m", "memory": "64Mi"}}
 ALL_FEATURES: Object = {
     "kek": {"secret": "vaylix-kek"},
     "archive": {"volumeClaim": "archive", "secret": "archive"},
-    "etcd": {"enabled": True},
+    "etcd": {"enabled": True, "clientCaSecret": "etcd-clients"},
     "flags": {"enabled": True},
     "podMonitor": {"enabled": True, "labels": {"release": "monitoring"}},
     "prometheusRule": {"enabled": True},

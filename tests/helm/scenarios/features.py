@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 
 from application import Application, create_url
 from checks import check_features, check_flags_without_quorum, check_tools, check_wrapped_keyring
@@ -11,11 +12,18 @@ from places import CHART
 from release import Release
 from values import ALL_FEATURES
 
+from harness.certificates import make_certificates
+
+ETCD_CLIENTS = Path("etcd-clients")
+
 
 def main() -> None:
     create_secret("vaylix-kek", "kek")
     create_secret("archive", "key")
     create_shared_claim("archive")
+    ETCD_CLIENTS.mkdir()
+    make_certificates(ETCD_CLIENTS, "admin")
+    shell(f"kubectl create secret generic etcd-clients --from-file=ca.crt={ETCD_CLIENTS}/ca.pem")
     release = Release("db", **ALL_FEATURES)
     evaluate = all_features_work_together(release)
     the_namespace_refuses_a_pod_with_more_rights(release)
@@ -37,6 +45,8 @@ def all_features_work_together(release: Release) -> str:
     generated = secret("db")
     check_tools(release)
     evaluate = check_features(release, generated)
+    etcdctl = f"etcdctl --endpoints https://{release.service}:2379 --cacert ca.pem"
+    retry(f"{etcdctl} --cert {ETCD_CLIENTS}/client.pem --key {ETCD_CLIENTS}/client.key get shop/etcd", "Rome")
     release.exec("vaylixctl settings", "1000000000")
     visible = notes + json.dumps(get("statefulsets,pods"))
     assert all(generated[key] not in visible for key in ("password", "cluster-secret")), "a secret is shown"
