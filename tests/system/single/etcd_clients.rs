@@ -18,9 +18,10 @@ use vaylix_testkit::ctl::{admin_address, ctl};
 use vaylix_testkit::etcd::{call, call_with, post};
 use vaylix_testkit::grpc::{channel, unary};
 use vaylix_testkit::wire::DEFAULT_LOGIN;
-use vaylix_testkit::{Server, http, wait};
+use vaylix_testkit::{Server, http, skip, wait};
 
 use crate::etcd_limits::{grant, start};
+use crate::page_shell::{Shell, section};
 
 fn base64(text: &str) -> String {
     STANDARD.encode(text)
@@ -139,6 +140,31 @@ async fn a_connection_ends_with_its_certificate_and_one_without_a_user_can_ask_f
 }
 
 #[test]
+fn the_manual_issues_certificates_that_log_in() {
+    const PAGE: &str = include_str!("../../../docs/etcd.md");
+    if !skip::can_run(&["openssl", "version"]) || !skip::can_run(skip::CURL) {
+        return;
+    }
+    let mut shell = Shell::start();
+    shell.follow(section(PAGE, "Client certificates"));
+    shell.follow(section(PAGE, "Programs without a password setting"));
+    let ca = shell.file("etcd-client-ca.pem");
+    let (server, address) = start_with_logins(&["--tls-auto", "--etcd-client-ca", ca.to_str().unwrap()]);
+    shell.run(&format!("cp '{}/ca.pem' .", server.data_dir().display()));
+    shell.run(&format!(
+        "export VAYLIXCTL_ENDPOINTS=https://{} VAYLIX_TLS_CA_CERT=ca.pem",
+        admin_address(&server)
+    ));
+    shell.run("vaylixctl app create $NAME --write /registry/ --no-token");
+
+    let put = json!({ "key": base64("/registry/a") });
+    for file in ["client", "app"] {
+        let tls = format!("--cacert ca.pem --cert {file}.pem --key {file}.key");
+        shell.run(&format!("curl -sS --fail {tls} -d '{put}' https://{address}/v3/kv/put"));
+    }
+}
+
+#[test]
 fn a_node_on_all_addresses_is_listed_with_the_one_that_its_client_has_used() {
     let (_server, bound) = start(&["--etcd-bind", "0.0.0.0"]);
     let reached = SocketAddr::from(([127, 0, 0, 1], bound.port()));
@@ -185,7 +211,7 @@ fn a_client_without_credentials_is_logged_once_and_lists_roles_only_without_auth
         && !line.contains("login failed")
     {
         warning_count +=
-            usize::from(line.contains("sent no credentials") && line.contains("--admin-cert-user"));
+            usize::from(line.contains("sent no credentials") && line.contains("--etcd-client-ca"));
     }
     assert_eq!(warning_count, 1);
 }

@@ -57,6 +57,19 @@ def prepare() -> None:
     Path("kubeconfig").write_text(json.dumps(config))
 
 
+def start_api_server(*more: str) -> Program:
+    """`more` must name the store."""
+    # Kubernetes refuses a loopback address as the endpoint of its own service, so none is reconciled.
+    flags = f"""
+        --etcd-compaction-interval={COMPACTION_SECONDS}s --bind-address={LOOPBACK} --secure-port={PORT}
+        --tls-cert-file=api.pem --tls-private-key-file=api.key
+        --advertise-address={LOOPBACK} --endpoint-reconciler-type=none
+        --token-auth-file=tokens --authorization-mode=RBAC --service-account-issuer=https://{LOOPBACK}
+        --service-account-key-file=api.pem --service-account-signing-key-file=api.key
+        --service-cluster-ip-range=10.96.0.0/24 --event-ttl={EVENT_SECONDS}s"""
+    return Program("apiserver", "kube-apiserver", *flags.split(), *more)
+
+
 def start_controllers() -> Program:
     flags = f"""
         --kubeconfig=kubeconfig --secure-port=0 --bind-address={LOOPBACK} --kube-api-qps=100
@@ -88,18 +101,10 @@ class Watch:
 class ApiServer:
     def __init__(self, store: Store, *more: str) -> None:
         self.store, self._context = store, ssl.create_default_context(cafile="api.pem")
-        # Kubernetes refuses a loopback address as the endpoint of its own service, so none is reconciled.
-        flags = f"""
-            --etcd-servers={",".join(store.urls)} --etcd-compaction-interval={COMPACTION_SECONDS}s
-            --bind-address={LOOPBACK} --secure-port={PORT}
-            --tls-cert-file=api.pem --tls-private-key-file=api.key
-            --advertise-address={LOOPBACK} --endpoint-reconciler-type=none
-            --token-auth-file=tokens --authorization-mode=RBAC --service-account-issuer=https://{LOOPBACK}
-            --service-account-key-file=api.pem --service-account-signing-key-file=api.key
-            --service-cluster-ip-range=10.96.0.0/24 --event-ttl={EVENT_SECONDS}s"""
+        flags = [f"--etcd-servers={','.join(store.urls)}"]
         if store.tls:
-            flags += " --etcd-cafile=ca.pem --etcd-certfile=client.pem --etcd-keyfile=client.key"
-        self.program = Program("apiserver", "kube-apiserver", *flags.split(), *more)
+            flags += "--etcd-cafile=ca.pem", "--etcd-certfile=client.pem", "--etcd-keyfile=client.key"
+        self.program = start_api_server(*flags, *more)
         self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
