@@ -1,11 +1,13 @@
 # Makes a release of a tag vX.Y.Z that is pushed, whose version must be that of Cargo.toml: packages, archives, lists of dependencies, checksums and the
 # image, for x86-64 and arm64, signed with their provenance. What it runs is in the repository and runs on every Debian machine too.
 # All names come from the repository that runs it. A tag such as vX.Y.Z-rc1 makes a pre-release.
+# A manual run is a rehearsal, also on a tag: it builds and tests everything, and publishes nothing.
 name: release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -31,6 +33,7 @@ jobs:
         with:
           persist-credentials: false
       - name: The tag is the version
+        if: github.event_name == 'push'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - id: list
         run: tests/slow --groups | jq --null-input --raw-input --raw-output '"names=\([inputs])"' >> "$GITHUB_OUTPUT"
@@ -126,7 +129,10 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: docker build --tag vaylix:tested --build-arg PROFILE=dist --build-arg VERSION="${GITHUB_REF_NAME#v}" --build-arg GIT_SHA="$GITHUB_SHA" .
+      - name: Build
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+          docker build --tag vaylix:tested --build-arg PROFILE=dist --build-arg VERSION="$version" --build-arg GIT_SHA="$GITHUB_SHA" .
       # This job has no container, so it does not run as root.
       - name: The tour, with this image
         run: |
@@ -142,6 +148,7 @@ jobs:
           path: target/skipped
           if-no-files-found: error
       - name: Push
+        if: github.event_name == 'push'
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           docker tag vaylix:tested "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCH"
@@ -182,6 +189,8 @@ jobs:
               sort --unique "$folder/skipped" | sed "s/^/- ${folder#downloaded/skipped-}: /"
           done)
           [ -z "$skipped" ] || printf '\nThese checks were skipped, by job:\n\n%s\n' "$skipped" >> notes.md
+      - name: Show the release notes
+        run: cat notes.md >> "$GITHUB_STEP_SUMMARY"
       # Neither a pre-release nor a patch of an older line becomes the latest.
       - name: The kind of release
         id: kind
@@ -199,6 +208,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
       - name: One image for both architectures
         id: image
+        if: github.event_name == 'push'
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           image=ghcr.io/${GITHUB_REPOSITORY,,}
@@ -213,30 +223,31 @@ jobs:
           LATEST: ${{ steps.kind.outputs.latest }}
           TOKEN: ${{ github.token }}
       - uses: actions/attest-build-provenance@v3
-        if: env.ATTEST == 'true'
+        if: github.event_name == 'push' && env.ATTEST == 'true'
         with:
           subject-path: release/*
       - uses: actions/attest-build-provenance@v3
-        if: env.ATTEST == 'true'
+        if: github.event_name == 'push' && env.ATTEST == 'true'
         with:
           subject-name: ${{ steps.image.outputs.name }}
           subject-digest: ${{ steps.image.outputs.digest }}
           push-to-registry: true
       - uses: actions/attest-sbom@v3
-        if: env.ATTEST == 'true'
+        if: github.event_name == 'push' && env.ATTEST == 'true'
         with:
           subject-path: |
             release/vaylix_amd64.deb
             release/vaylix-linux-amd64.tar.gz
           sbom-path: release/vaylix-linux-amd64.cdx.json
       - uses: actions/attest-sbom@v3
-        if: env.ATTEST == 'true'
+        if: github.event_name == 'push' && env.ATTEST == 'true'
         with:
           subject-path: |
             release/vaylix_arm64.deb
             release/vaylix-linux-arm64.tar.gz
           sbom-path: release/vaylix-linux-arm64.cdx.json
       - name: Publish
+        if: github.event_name == 'push'
         run: |
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --title "Vaylix ${GITHUB_REF_NAME#v}" \
               --prerelease="$PRERELEASE" --latest="$LATEST" \

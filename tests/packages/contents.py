@@ -116,6 +116,15 @@ def the_release_runs_what_is_here() -> None:
         require((ROOT / script).stat().st_mode & 0o111, f"{script} cannot be run")
 
 
+def a_manual_run_publishes_nothing() -> None:
+    publishes = re.compile(r"docker (login|push)|imagetools create|gh release create|actions/attest")
+    steps = [step for step in release_steps() if publishes.search(step.get("run", "") + step.get("uses", ""))]
+    require(steps, "no step of the release publishes anything")
+    for step in steps:
+        conditions = step.get("if", "").split(" && ")
+        require("github.event_name == 'push'" in conditions, f"a manual run would publish: {step}")
+
+
 def the_release_notes_list_the_skips_of_all_jobs() -> None:
     for name, steps in release_jobs().items():
         has_checks = any(re.search(r"(?m)^(tests/\w+|\.ci)/run ", step.get("run", "")) for step in steps)
@@ -174,6 +183,7 @@ def main() -> None:
     dependencies, = packages.glob("*.cdx.json")
     the_list_of_dependencies_is_valid_and_complete(dependencies.read_text(encoding="utf-8"))
     the_release_runs_what_is_here()
+    a_manual_run_publishes_nothing()
     the_release_notes_list_the_skips_of_all_jobs()
     only_the_highest_final_version_is_the_latest()
     no_file_names_an_address_of_the_other_project()

@@ -21,8 +21,9 @@ TIMEOUT_SECONDS = 60
 IMAGE = os.environ["VAYLIX_IMAGE"]
 DOCKER = os.environ["TOUR_DOCKER"]
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-# A base of a few megabytes and four programs: more means that something got in that does not belong there.
-SIZE_MAX = 100_000_000
+# Bytes that the Dockerfile may add to its base, whose size is not ours to limit. The four programs take about 73 MB with the profile
+# dist, and 80 MB with release.
+ADDED_BYTES_MAX = 90_000_000
 USER = "65532"
 # What the kernel lets an unprivileged container do.
 RESTRICTED = ["--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]
@@ -221,11 +222,29 @@ def labels_and_settings_are_those_of_the_release():
     settings = dict(one.split("=", 1) for one in found["Config"]["Env"])
     expect("data directory", settings["VAYLIX_DATA_DIR"], "/var/lib/vaylix")
     expect("secrets", [name for name in settings if "PASSWORD" in name or "SECRET" in name], [])
-    print(f"   the image has {found['Size'] / 1e6:.1f} MB")
+
+
+def added_bytes() -> int:
+    """The unpacked size of the layers above the base. What `Size` of the whole image counts depends on the engine's image store."""
+    history = docker("history", "--human=false", "--no-trunc", "--format", "{{json .}}", IMAGE).stdout
+    added = 0
+    # The newest step comes first, and the labels precede all of our layers.
+    for step in map(json.loads, history.splitlines()):
+        if "LABEL" in step["CreatedBy"] and "org.opencontainers.image.title" in step["CreatedBy"]:
+            return added
+        added += int(step["Size"])
+    raise SystemExit(f"the history of the image lacks the Dockerfile's LABEL:\n{history}")
+
+
+def little_is_added_to_the_base() -> None:
+    added = added_bytes()
+    print(f"   the image adds {added / 1e6:.1f} MB to its base")
+    if added == 0:
+        raise SystemExit("the engine reports no sizes for the layers")
     if os.environ["TOUR_PROFILE"] == "debug":
         print("SKIPPED: the size of the image, because its programs are not optimised")
-    elif found["Size"] > SIZE_MAX:
-        raise SystemExit(f"that is more than {SIZE_MAX / 1e6} MB")
+    elif added > ADDED_BYTES_MAX:
+        raise SystemExit(f"that is more than {ADDED_BYTES_MAX / 1e6} MB")
 
 
 def each_program_has_a_bill_of_materials():
@@ -428,6 +447,7 @@ CONTAINER_CHECKS = [
     each_program_can_be_run_alone,
     failures_of_the_entry_point_are_reported,
     labels_and_settings_are_those_of_the_release,
+    little_is_added_to_the_base,
     each_program_has_a_bill_of_materials,
 ]
 CLUSTER_CHECKS = [
