@@ -12,6 +12,8 @@ use crate::host;
 pub enum Fault {
     /// The node does not store its vote.
     VoteNotStored,
+    /// A candidate asks for votes although it cannot store its own, and each grant restarts the voter's election timeout.
+    FailedCandidateWaitedFor,
     /// A node that believes that it leads answers reads without a ReadIndex confirmation.
     ReadsUnconfirmed,
     /// A read uses the last confirmation that began before the read arrived.

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::leadership::LeaderId;
+
 /// Whether the process of the leader has ended, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Loss {
@@ -21,16 +23,20 @@ pub(crate) enum Loss {
 pub(crate) struct LeaderContact {
     started: Instant,
     last: Mutex<Option<Instant>>,
-    /// When this node last voted for another node.
-    last_vote: Mutex<Instant>,
+    /// The last vote that this node has granted to another node, and when it first granted it.
+    last_grant: Mutex<Option<(LeaderId, Instant)>>,
     pub(crate) loss: watch::Sender<Loss>,
 }
 
 impl Default for LeaderContact {
     /// Takes the current time as that of the last contact, so that a full election timeout passes first.
     fn default() -> Self {
-        let now = Instant::now();
-        Self { started: now, last: Mutex::default(), last_vote: Mutex::new(now), loss: Default::default() }
+        Self {
+            started: Instant::now(),
+            last: Mutex::default(),
+            last_grant: Mutex::default(),
+            loss: Default::default(),
+        }
     }
 }
 
@@ -40,14 +46,24 @@ impl LeaderContact {
         *self.last.lock() = Some(Instant::now());
     }
 
-    /// Restarts the election timeout after a vote for another node, which needs time to take over.
-    pub(crate) fn record_vote(&self) {
-        *self.last_vote.lock() = Instant::now();
+    /// Restarts the election timeout after a vote for another node, which needs time to take over. A vote that is
+    /// granted again does not: a candidate that cannot take over would keep this node from standing for good.
+    pub(crate) fn record_vote(&self, vote: LeaderId) {
+        let mut last_grant = self.last_grant.lock();
+        if last_grant.is_none_or(|(granted, _)| granted != vote) {
+            *last_grant = Some((vote, Instant::now()));
+        }
     }
 
-    /// When the election timeout began: at the last contact, or the last vote for another node.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn forget_vote(&self) {
+        *self.last_grant.lock() = None;
+    }
+
+    /// When the election timeout began: at the last contact, or the last new vote for another node.
     pub(crate) fn election_timeout_began(&self) -> Instant {
-        self.last().max(*self.last_vote.lock())
+        let granted_at = self.last_grant.lock().map_or(self.started, |(_, at)| at);
+        self.last().max(granted_at)
     }
 
     pub(crate) fn last(&self) -> Instant {

@@ -111,6 +111,8 @@ pub(crate) struct LeadershipState {
     write_pauses: watch::Sender<usize>,
     /// Held from the last check of `write_pauses` until openraft has the entry.
     proposing: tokio::sync::Mutex<()>,
+    /// Shared while a membership entry is being committed, which can take a second entry.
+    changing_membership: tokio::sync::RwLock<()>,
     pub(crate) log_time: LogTime,
     /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
@@ -133,6 +135,8 @@ struct LeadershipFacts {
     applied: Option<LeaderId>,
     /// The last leadership that this node has given up, whatever openraft reports.
     resigned: Option<LeaderId>,
+    /// When this node last stopped serving as leader; `None` while it does, and if it never has.
+    stepped_down_at: Option<Instant>,
     /// The newest membership seen (by log index), and whether this node is its only voter.
     membership: Option<(u64, bool)>,
     closed: bool,
@@ -235,6 +239,20 @@ impl LeadershipState {
 
     pub(crate) fn has_resigned(&self, leadership: LeaderId) -> bool {
         self.facts.lock().resigned >= Some(leadership)
+    }
+
+    /// When this node last stopped serving as leader; `None` while it does, and if it never has.
+    pub(crate) fn stepped_down_at(&self) -> Option<Instant> {
+        self.facts.lock().stepped_down_at
+    }
+
+    /// How long this cluster member has known no leader; `None` while it knows one.
+    pub(crate) fn leaderless_for(&self) -> Option<Duration> {
+        if self.raft_view.get().is_none() || self.who_leads().is_some() {
+            return None;
+        }
+        let last_contact = self.contact.last();
+        Some(self.stepped_down_at().map_or(last_contact, |at| at.max(last_contact)).elapsed())
     }
 
     /// Makes this node a cluster member.
@@ -405,6 +423,13 @@ impl LeadershipState {
     /// Returns when openraft has every entry that was allowed before writes were paused.
     pub(crate) async fn wait_for_allowed_entries(&self) {
         drop(self.proposing.lock().await);
+        drop(self.changing_membership.write().await);
+    }
+
+    /// Returns when no leadership transfer is in progress. The next one waits until the guard is dropped.
+    pub(crate) async fn begin_membership_change(&self) -> tokio::sync::RwLockReadGuard<'_, ()> {
+        let _allowed = self.wait_until_writable().await;
+        self.changing_membership.read().await
     }
 
     /// Returns when no leadership transfer is in progress, usually at once. The guard allows one entry: drop
@@ -488,10 +513,12 @@ impl LeadershipState {
         let was_leading = self.holds_leadership.load(Ordering::Acquire);
         // In this order: a reader must not see a node that is neither leader nor stale.
         if was_leading && leadership.is_none() {
-            self.set_stale_since(Some(Instant::now()));
+            facts.stepped_down_at = Some(Instant::now());
+            self.set_stale_since(facts.stepped_down_at);
         }
         self.holds_leadership.store(leadership.is_some(), Ordering::Release);
         if !was_leading && leadership.is_some() {
+            facts.stepped_down_at = None;
             self.set_stale_since(None);
         }
         self.are_reads_open.store(reads_open, Ordering::Release);

@@ -521,6 +521,11 @@ impl Node {
         self.0.node.leadership_state.readiness.is_stalled()
     }
 
+    /// Returns when [`Node::is_stalled`] differs from the argument. Cancel-safe.
+    pub fn stall_changed(&self, is_stalled: bool) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.node.leadership_state.readiness.stall_changed(is_stalled))
+    }
+
     /// Whether this node was removed from its cluster. It serves no client until it is a member again.
     #[must_use]
     pub fn is_removed(&self) -> bool {
@@ -557,6 +562,22 @@ impl Node {
             Some(cluster) => cluster.local.leader_hint(),
             None => raft::raft_status::leader_hint_of(&self.0.node.raft),
         }
+    }
+
+    /// How long this cluster member has known no leader, if that is longer than an election or a transfer takes.
+    #[must_use]
+    pub fn overdue_election(&self) -> Option<Duration> {
+        let local = &self.0.cluster.as_ref()?.local;
+        local.state.leaderless_for().filter(|time| *time >= local.silence.leaderless)
+    }
+
+    /// Returns when no follower sends its clients' requests to this former leader any more, so that it can stop.
+    pub fn wait_until_forwarding_ends(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(cluster) = &self.0.cluster {
+                cluster.reads.wait_until_forwarding_ends().await;
+            }
+        })
     }
 
     /// What the leader reports of its control plane and of the members; `None` when there is no leader, or it does not
@@ -728,7 +749,9 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn join<'a>(&'a self, name: &'a str, address: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership()?.join(name, address).await.map_err(refused) })
+        Box::pin(async move {
+            self.membership()?.join(name, address).await.map_err(|error| self.membership_error(error))
+        })
     }
 
     /// Whether `name` was a member of the cluster that a recovery has replaced, and has not been removed since.
@@ -745,7 +768,9 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), MembershipError>> {
-        Box::pin(async move { self.membership()?.remove(name).await.map_err(refused) })
+        Box::pin(async move {
+            self.membership()?.remove(name).await.map_err(|error| self.membership_error(error))
+        })
     }
 
     /// Asks the leader to transfer its leadership to this node.
@@ -778,7 +803,7 @@ impl Node {
             };
             done.map_err(|error| match error {
                 ClusterError::TransferUnanswered { .. } => MembershipError::OutcomeUnknown(error.to_string()),
-                error => refused(error),
+                error => self.membership_error(error),
             })
         })
     }
@@ -853,6 +878,14 @@ impl Node {
 
     fn membership(&self) -> Result<&Arc<Membership>, MembershipError> {
         Ok(&self.cluster_if_leader()?.membership)
+    }
+
+    /// A change that has met a transfer of leadership can be repeated at the new leader.
+    fn membership_error(&self, error: ClusterError) -> MembershipError {
+        match error {
+            ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
+            error => refused(error),
+        }
     }
 
     fn reads(&self) -> Result<&Reads, Unreachable> {

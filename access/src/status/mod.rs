@@ -80,12 +80,13 @@ impl Health {
                     ("follower", "awaiting_leader")
                 }
                 Phase::Stale => ("follower", "replication_stale"),
-                Phase::CatchingUp if !cluster.is_caught_up && disk(status) == "none" => {
-                    ("follower", "awaiting_leader")
-                }
+                Phase::CatchingUp if !cluster.is_caught_up => ("follower", "awaiting_leader"),
                 Phase::CatchingUp | Phase::Streaming => ("follower", obstacle(status)),
             },
         };
+        // A node that cannot store a vote or an entry follows no new leader, so its disk is the cause to name.
+        let lacks_leader = matches!(reason, "awaiting_leader" | "election_in_progress" | "replication_stale");
+        let reason = if lacks_leader && disk(status) != "none" { disk(status) } else { reason };
         Self { role, reason }
     }
 

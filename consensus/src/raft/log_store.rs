@@ -6,8 +6,7 @@
 //!   would resume it at once after a restart, serving reads before it knows what was committed meanwhile. An
 //!   uncommitted one is merely a promise not to vote twice: the node must win a new election first.
 //! - So a vote is written only when its node or term changes, and not again when the candidate has won. This
-//!   node writes its vote for itself while it asks the others for their votes
-//!   ([`LogStore::store_candidate_vote`]).
+//!   node writes its vote for itself before openraft starts the election ([`LogStore::store_candidate_vote`]).
 //! - The entries to apply after a start can be as large as the log. Their content stays on disk until they are applied
 //!   ([`codec::placeholder`]).
 
@@ -21,6 +20,7 @@ use std::time::Duration;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, LogId, OptionalSend, RaftLogReader, StorageError, Vote};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::sleep;
 use tracing::Span;
 use vaylix_engine::error::StorageError as EngineError;
 use vaylix_engine::keyring::Keyring;
@@ -162,25 +162,57 @@ impl LogStore {
     /// for the disk. The vote counts only once openraft saves it too. `false` if this node has voted since
     /// `previous`, or the vote could not be stored.
     pub(crate) async fn store_candidate_vote(&self, previous: Vote<u64>, vote: Vote<u64>) -> bool {
-        let stored = self.blocking(move |store| {
-            let mut hard_state = store.shared.hard_state.lock();
+        let stored = self.change_vote(move |store, hard_state| {
             let last = hard_state.vote.unwrap_or_default().leader_id;
-            if last == vote.leader_id {
-                return Ok(true);
+            if last == previous.leader_id {
+                store.write_vote(hard_state, Some(vote))?;
             }
-            if last != previous.leader_id {
-                return Ok(false);
-            }
-            let next = HardState { vote: Some(vote), ..*hard_state };
-            let stored = next.store(&store.shared.dir, &store.shared.keyring);
-            if let Err(error) = &stored {
-                tracing::warn!(code = %error.code(), %error, "failed to persist vote");
-                return Ok(false);
-            }
-            *hard_state = next;
-            Ok(true)
+            Ok(last == previous.leader_id || last == vote.leader_id)
         });
-        stored.await.unwrap_or(false)
+        matches!(stored.await, Ok(Ok(true)))
+    }
+
+    /// Returns when the disk takes votes, at once unless the last write has failed. It finds out by writing the
+    /// unchanged vote, because no other write may be due for a long time.
+    pub(crate) async fn wait_until_vote_is_writable(&self) {
+        while self.shared.leadership_state.readiness.has_vote_write_failed() {
+            sleep(VOTE_RETRY_INTERVAL).await;
+            let rewrite = self.change_vote(|store, hard_state| store.write_vote(hard_state, hard_state.vote));
+            if let Err(error) = rewrite.await {
+                return tracing::debug!(%error, "the vote was not written again");
+            }
+        }
+    }
+
+    /// Runs `change` with the stored vote locked, on a thread that may block. The outer error says that it has not run.
+    async fn change_vote<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&Self, &mut HardState) -> std::result::Result<T, EngineError> + Send + 'static,
+    ) -> Result<std::result::Result<T, EngineError>> {
+        let _in_progress = self.shared.leadership_state.readiness.begin_vote_write();
+        self.blocking(move |store| Ok(change(&store, &mut store.shared.hard_state.lock()))).await
+    }
+
+    /// Makes one attempt to replace the vote, and reports the outcome to the readiness of the node. Blocks.
+    fn write_vote(
+        &self,
+        hard_state: &mut HardState,
+        vote: Option<Vote<u64>>,
+    ) -> std::result::Result<(), EngineError> {
+        let next = HardState { vote, ..*hard_state };
+        let outcome = next.store(&self.shared.dir, &self.shared.keyring);
+        if self.shared.leadership_state.readiness.record_vote_write(&outcome) {
+            match &outcome {
+                Ok(()) => tracing::info!("vote writable again"),
+                Err(error) => {
+                    tracing::error!(code = %error.code(), %error, "failed to persist vote; retrying until it succeeds")
+                }
+            }
+        }
+
+        outcome?;
+        *hard_state = next;
+        Ok(())
     }
 
     /// The last entry that openraft has committed in this process. It may not be applied yet.
@@ -298,28 +330,6 @@ impl LogStore {
     }
 }
 
-/// Writes a vote until the disk takes it: openraft would stop on a failure, and a node that waits has promised nothing
-/// yet. While the node starts or stops, a failure is final.
-fn retry_until_stored(
-    leadership_state: &LeadershipState,
-    store: impl Fn() -> std::result::Result<(), vaylix_engine::StorageError>,
-) -> std::result::Result<(), vaylix_engine::StorageError> {
-    let mut is_logged = false;
-    loop {
-        let outcome = store();
-        leadership_state.readiness.record_vote_write(&outcome);
-        match outcome {
-            Err(error) if error.is_transient() && leadership_state.is_serving() => {
-                if !std::mem::replace(&mut is_logged, true) {
-                    tracing::error!(code = %error.code(), %error, "failed to persist vote; retrying until it succeeds");
-                }
-                std::thread::sleep(VOTE_RETRY_INTERVAL);
-            }
-            outcome => return outcome,
-        }
-    }
-}
-
 fn to_entries(records: Vec<Record>) -> Result<Vec<Entry>> {
     records.into_iter().map(|record| codec::to_entry(record).map_err(storage_error::read_logs)).collect()
 }
@@ -410,28 +420,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         // Before the write: from here on another leader may be elected with the vote of this node.
         self.shared.leadership_state.record_vote(LeaderId::from(vote.leader_id));
-        self.blocking(move |store| {
-            let mut hard_state = store.shared.hard_state.lock();
-            let next = HardState { vote: Some(vote), ..*hard_state };
-            if hard_state.vote.is_some_and(|stored| stored.leader_id == vote.leader_id) {
-                *hard_state = next;
+        let save = move |store: &Self, hard_state: &mut HardState| {
+            if hard_state.vote.is_some_and(|stored| stored.leader_id == vote.leader_id)
+                || has_fault!(store.shared.leadership_state, VoteNotStored)
+            {
+                hard_state.vote = Some(vote);
                 return Ok(());
             }
-            let store_vote = || {
-                if has_fault!(store.shared.leadership_state, VoteNotStored) {
-                    return Ok(());
-                }
-                next.store(&store.shared.dir, &store.shared.keyring)
-            };
-            if let Err(error) = retry_until_stored(&store.shared.leadership_state, store_vote) {
+            store.write_vote(hard_state, Some(vote))
+        };
+
+        // openraft would stop on a failure, and a node that waits has promised nothing yet. While the node starts or
+        // stops, a failure is final.
+        while let Err(error) = self.change_vote(save).await? {
+            if !error.is_transient() || !self.shared.leadership_state.is_serving() {
                 let reported = io::Error::other(error.to_string());
-                *store.shared.vote_error.lock() = Some(error);
+                *self.shared.vote_error.lock() = Some(error);
                 return Err(storage_error::write_vote(reported));
             }
-            *hard_state = next;
-            Ok(())
-        })
-        .await
+            sleep(VOTE_RETRY_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {

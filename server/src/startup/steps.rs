@@ -323,6 +323,7 @@ impl Bound {
             lifecycle.stop();
             stopping_node.announce_shutdown();
             transfer_leadership(&stopping_node).await;
+            stopping_node.wait_until_forwarding_ends().await;
             // Before the connections between the nodes end: a follower needs them to answer its calls.
             etcd_listener.stop().await;
         };

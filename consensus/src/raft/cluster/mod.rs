@@ -259,6 +259,7 @@ impl Cluster {
             is_catching_up: !self.local.state.is_caught_up(),
             departure: self.health.departure(),
             archive: self.archive.get().cloned(),
+            term: Some(status.term),
             level: self.local.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }

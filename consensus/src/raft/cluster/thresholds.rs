@@ -14,7 +14,7 @@ pub(crate) const PROMOTION_LAG: u64 = 64 + WINDOW_ENTRIES_MAX as u64;
 /// A follower that is more than this many entries behind is reported as catching up.
 pub(crate) const CATCHING_UP_LAG: u64 = 1_000;
 
-/// Times without a message from a peer: by default 200, 300, 500, 1,500 and 2,000 ms.
+/// Times without a message from a peer: by default 200, 300, 500, 1,500, 2,000 and 3,000 ms.
 pub(crate) struct Silence {
     /// A follower queries its leader before it forwards a request, and a leader doubts its quorum.
     pub(super) late: Duration,
@@ -26,6 +26,8 @@ pub(crate) struct Silence {
     pub(super) lost: Duration,
     /// Another node may replace the peer.
     pub(super) down: Duration,
+    /// An election would have ended, so the node has no quorum.
+    pub(crate) leaderless: Duration,
 }
 
 impl Silence {
@@ -36,6 +38,7 @@ impl Silence {
             unresponsive: election_min,
             lost: election_max * 3 / 2,
             down: Duration::from_secs(2),
+            leaderless: election_max * 3,
         }
     }
 }

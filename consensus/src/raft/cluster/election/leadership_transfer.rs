@@ -81,7 +81,10 @@ impl Election {
         let mut targets = Vec::from_iter(self.peers.voters_without(&[self.local.id()]));
         targets.sort_by_cached_key(|&node| {
             let matched = matched(&self.local.raft.metrics().borrow(), node);
-            target_rank(self.responds(node), self.health.is_reported_ready(node), matched)
+            // A node without free space is ready while its log has room, but may be unable to store its vote.
+            let report = self.peers.table().report(node);
+            let is_ready = report.is_some_and(|info| info.can_serve() && !info.is_short_of_space);
+            target_rank(self.responds(node), is_ready, matched)
         });
         targets
     }

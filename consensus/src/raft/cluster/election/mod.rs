@@ -44,7 +44,7 @@ pub(crate) struct Election {
     replication: Arc<Replication>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
-    /// Allows one election at a time.
+    /// Allows one election at a time, and none while the vote cannot be stored.
     election_lock: tokio::sync::Mutex<()>,
 }
 
@@ -200,10 +200,15 @@ impl Election {
             return Ok(VoteResponse::new(vote, self.local.last_log(), false));
         }
         let begun = Instant::now();
+        let vote = request.vote.leader_id.into();
         let response = self.local.raft.vote(request).await?;
         if response.vote_granted {
             self.health.disk_speed().record_vote(begun.elapsed());
-            self.local.state.contact.record_vote();
+            #[cfg(any(test, feature = "simulation"))]
+            if has_fault!(self.local.state, FailedCandidateWaitedFor) {
+                self.local.state.contact.forget_vote();
+            }
+            self.local.state.contact.record_vote(vote);
         }
         Ok(response)
     }
@@ -211,7 +216,9 @@ impl Election {
     /// Whether this node would vote for the candidate `node` now.
     pub(crate) async fn handle_pre_vote(&self, node: u64, last_log: Option<LogId<u64>>) -> bool {
         let election_min = self.local.timing.election_min;
-        if self.local.lacks_committed_entries(last_log)
+        // A candidate that counted on this node would wait for a vote that never comes.
+        if self.health.condition().cannot_store_vote
+            || self.local.lacks_committed_entries(last_log)
             || self.has_live_leader(election_min).await
             || self.local.state.is_elected() && self.replication.heartbeats().has_quorum(election_min)
         {

@@ -15,6 +15,8 @@ pub(crate) struct Condition {
     pub(crate) is_quarantined: bool,
     /// Whether the log lacks an entry that the node knows to be committed.
     pub(crate) lacks_entries: bool,
+    /// Whether the disk has refused the vote, or is taking too long to store it.
+    pub(crate) cannot_store_vote: bool,
 }
 
 impl Condition {
@@ -28,7 +30,8 @@ impl Condition {
     }
 
     /// After how many maximum election timeouts without a leader the node stands for election; `None` for never.
-    /// A bad disk adds no delay, because disks often fill up together.
+    /// A bad disk adds no delay, because disks often fill up together. A candidate that then fails to store its vote
+    /// asks for no others.
     pub(crate) fn candidate_after(self) -> Option<u32> {
         match self {
             Self { lacks_entries: true, .. } => None,
@@ -39,11 +42,12 @@ impl Condition {
         }
     }
 
-    /// Why the node refuses `TimeoutNow`. An obstacle is no reason, because the leader may be worse off.
+    /// Why the node refuses `TimeoutNow`. Other obstacles are no reason, because the leader may be worse off.
     pub(crate) fn reason_to_refuse_transfer(self) -> Option<&'static str> {
         match self {
             Self { is_quarantined: true, .. } => Some("its state diverged, so it cannot become leader"),
             Self { is_drained: true, .. } => Some("it is drained, so it cannot become leader"),
+            Self { cannot_store_vote: true, .. } => Some("its disk cannot store a vote"),
             _ => self.lacks_entries.then_some("it lacks committed entries"),
         }
     }
@@ -71,6 +75,12 @@ mod tests {
                 true,
             ),
             (Condition { lacks_entries: true, ..fit }, None, None, true),
+            (
+                Condition { cannot_store_vote: true, ..with(Obstacle::DiskFull) },
+                Some("disk_full"),
+                Some(0),
+                true,
+            ),
         ] {
             assert_eq!(condition.reason_not_to_lead(), reason, "{condition:?}");
             assert_eq!(condition.candidate_after(), candidate_after, "{condition:?}");
@@ -84,7 +94,14 @@ mod tests {
             let [is_full, is_stalled, is_drained, is_quarantined, lacks_entries] =
                 [1, 2, 4, 8, 16].map(|bit| bits & bit != 0);
             let obstacle = is_full.then_some(Obstacle::DiskFull);
-            let condition = Condition { obstacle, is_stalled, is_drained, is_quarantined, lacks_entries };
+            let condition = Condition {
+                obstacle,
+                is_stalled,
+                is_drained,
+                is_quarantined,
+                lacks_entries,
+                cannot_store_vote: false,
+            };
             assert_eq!(condition.candidate_after().is_none(), lacks_entries, "{condition:?}");
             let refuses = condition.reason_to_refuse_transfer().is_some();
             assert!(refuses || !lacks_entries, "{condition:?}");

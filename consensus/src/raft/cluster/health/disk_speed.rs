@@ -34,6 +34,9 @@ const MARGIN: u32 = 2;
 /// Recommended timeouts are multiples of this.
 const STEP_MS: u64 = 100;
 
+/// A vote takes three such writes, which is little beside the rest of a failover.
+const FAST_WRITE_TIME_MAX: Duration = Duration::from_millis(4);
+
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 3;
@@ -137,6 +140,11 @@ impl Health {
                 );
             }
         }
+    }
+
+    /// Whether storing a vote is expected to take a noticeable part of an election.
+    pub(crate) fn has_slow_writes(&self) -> bool {
+        self.disk_speed.own_factor() > 1 || self.local.log_store.wal().last_write_time() > FAST_WRITE_TIME_MAX
     }
 
     /// How long this node waits for its own disk before it leaves leadership to another node.

@@ -43,6 +43,8 @@ pub(crate) struct Health {
     polled: Notify,
     /// The leader that this node knew when its last poll began, and the result.
     link: Mutex<(Option<u64>, Link)>,
+    /// Whether the leader has reported, in the last poll, that it can store entries.
+    can_leader_write: AtomicBool,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     departure: Mutex<Option<Departure>>,
@@ -52,8 +54,17 @@ pub(crate) struct Health {
 impl Health {
     pub(super) fn new(local: Arc<Local>, peers: Arc<Peers>) -> Arc<Self> {
         let disk_speed = DiskSpeed::new(local.timing.election_min);
-        let (polled, link, drained, departure, is_short_of_space) = Default::default();
-        Arc::new(Self { local, peers, disk_speed, polled, link, drained, departure, is_short_of_space })
+        Arc::new(Self {
+            local,
+            peers,
+            disk_speed,
+            polled: Notify::new(),
+            link: Mutex::default(),
+            can_leader_write: AtomicBool::new(false),
+            drained: AtomicBool::new(false),
+            departure: Mutex::default(),
+            is_short_of_space: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn condition(&self) -> Condition {
@@ -63,6 +74,7 @@ impl Health {
             is_drained: self.drained.load(Ordering::Acquire),
             is_quarantined: self.local.state.is_quarantined(),
             lacks_entries: self.local.lacks_committed_entries(self.local.last_log()),
+            cannot_store_vote: self.local.state.readiness.vote_obstacle(self.disk_timeout()).is_some(),
         }
     }
 

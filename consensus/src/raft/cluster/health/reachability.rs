@@ -2,15 +2,18 @@
 //!
 //! Behind a firewall that drops incoming connections, a leader still sends heartbeats, although no client
 //! and no follower can reach it. So each follower polls its leader. If the leader does not respond, or none
-//! is known, the node polls all voters to find out which side has the problem.
+//! is known, the node polls all voters to find out which side has the problem. A follower behind such a firewall
+//! learns from the same poll that its leader goes on without it.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
 use super::Health;
-use crate::raft::cluster::peers::Reports;
+use crate::clock;
+use crate::raft::cluster::peers::{NodeInfo, Reports};
 
 /// What the last poll says about this node and its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +25,8 @@ pub(crate) enum Link {
     LeaderUnreachable,
     /// The leader sends heartbeats, but neither it nor a quorum responds.
     CutOff,
+    /// The leader responds, and has a quorum without this node, which has not heard from it for an election timeout.
+    LeftOut,
     /// This node knows no leader, although another voter does.
     LeaderElsewhere,
     /// No voter that responds knows a leader.
@@ -52,6 +57,10 @@ impl Link {
 impl Health {
     pub(crate) fn link(&self) -> Link {
         let (polled_leader, link) = *self.link.lock();
+        if link == Link::LeftOut {
+            // The node soon forgets a leader that it does not hear, so only a message ends this state before the next poll.
+            return if self.local.has_heard_leader(self.left_out_after()) { Link::Works } else { link };
+        }
         match self.local.leader() {
             leader if leader == polled_leader => link,
             Some(_) => Link::Works,
@@ -65,7 +74,11 @@ impl Health {
             Some(leader) if leader == self.local.id() => Link::Works,
             Some(leader) => self.check_leader(leader).await,
             None if self.local.state.is_removed() => Link::NoLeader,
-            None => Link::without_leader(&self.poll_others().await),
+            None => {
+                let reports = self.poll_others().await;
+                let is_left_out = reports.values().any(|info| self.is_left_out_by(info));
+                if is_left_out { Link::LeftOut } else { Link::without_leader(&reports) }
+            }
         };
         *self.link.lock() = (leader, link);
     }
@@ -74,11 +87,14 @@ impl Health {
         let timing = self.local.timing;
         let begun = Instant::now();
         // A new member hears from its leader before it knows the leader's address.
-        if self.peers.member(leader).is_none()
-            || !self.poll([leader].into(), timing.election_max).await.is_empty()
-        {
+        if self.peers.member(leader).is_none() {
             return Link::Works;
         }
+        if let Some(info) = self.poll([leader].into(), timing.election_max).await.get(&leader) {
+            self.can_leader_write.store(info.can_store_entries(), Ordering::Release);
+            return if self.is_left_out_by(info) { Link::LeftOut } else { Link::Works };
+        }
+
         // One failure proves nothing: this process may have been frozen, or the leader may have just restarted.
         sleep_until(begun + timing.election_max).await;
         let repeated = Instant::now();
@@ -88,6 +104,16 @@ impl Health {
         let sends = self.local.state.contact.last() >= repeated + timing.heartbeat / 2;
         let reached = reports.into_keys().chain([self.local.id()]).collect();
         Link::with_leader(responds, sends, self.peers.is_quorum(&reached))
+    }
+
+    fn is_left_out_by(&self, info: &NodeInfo) -> bool {
+        let is_quorum = |nodes: &_| self.peers.is_quorum(nodes);
+        leaves_out(info, self.local.id(), self.left_out_after(), self.local.silence.late, is_quorum)
+    }
+
+    /// It grows with slow disks, because a new leader's first heartbeat can wait for the follower's disk.
+    fn left_out_after(&self) -> Duration {
+        self.local.timing.election_max * self.disk_speed.common_factor()
     }
 
     /// The reports of those nodes that respond within this time.
@@ -102,9 +128,54 @@ impl Health {
     }
 }
 
+/// Whether `info` is of a leader that has had no response from `node` for `silent_after`, and one from a quorum within
+/// `recently`. A leader without a quorum is about to be replaced, so its followers keep their clients.
+fn leaves_out(
+    info: &NodeInfo,
+    node: u64,
+    silent_after: Duration,
+    recently: Duration,
+    is_quorum: impl Fn(&BTreeSet<u64>) -> bool,
+) -> bool {
+    let mut responding = BTreeSet::from([info.node]);
+    let mut is_silent = false;
+    for member in &info.heard {
+        let Some(silence_ms) = member.since_last_contact_ms else { continue };
+        is_silent |= member.node == node && silence_ms >= clock::millis(silent_after);
+        responding.extend((silence_ms <= clock::millis(recently)).then_some(member.node));
+    }
+    info.leader == Some(info.node) && is_silent && is_quorum(&responding)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::cluster::peers::MemberContact;
+
+    #[test]
+    fn a_follower_is_left_out_only_by_a_leader_that_has_a_quorum_without_it() {
+        for (leader, own_silence_ms, other_silence_ms, expected) in [
+            (Some(1), 1_000, 200, true),
+            (Some(1), 999, 0, false),
+            (Some(1), 5_000, 201, false),
+            (None, 5_000, 0, false),
+        ] {
+            let contact = |(node, since_last_contact_ms)| MemberContact {
+                node,
+                matched: None,
+                since_last_contact_ms,
+                has_bad_disk: false,
+                is_stopping: false,
+                secret_count: None,
+            };
+            let heard =
+                [(1, None), (2, Some(own_silence_ms)), (3, Some(other_silence_ms))].map(contact).into();
+            let info = NodeInfo { node: 1, leader, heard, ..NodeInfo::default() };
+            let (silent_after, recently) = (Duration::from_secs(1), Duration::from_millis(200));
+            let is_left_out = leaves_out(&info, 2, silent_after, recently, |nodes| nodes.len() >= 2);
+            assert_eq!(is_left_out, expected, "{leader:?}, {own_silence_ms} ms, {other_silence_ms} ms");
+        }
+    }
 
     #[test]
     fn a_leader_is_blamed_only_if_it_still_sends_and_a_quorum_responds() {

@@ -9,9 +9,11 @@
 //! | A node that | is stalled if it |
 //! |---|---|
 //! | is behind | applies no entry within the limit |
+//! | is behind, with a disk that refuses writes, and its leader can write | applies no entry for two heartbeats |
 //! | follows a leader | takes five times the limit to apply what was committed at one moment |
 //! | leads, or is stalled already | takes the limit itself for that |
-//! | knows no leader | [finds](super::reachability) for that long that another voter knows one |
+//! | has heard no leader for one maximum election timeout | finds a leader that has a quorum without it |
+//! | knows no leader | [finds](super::reachability) for the limit that another voter knows one |
 //! | hears from a leader | cannot connect to it, and that leader does not resign |
 //!
 //! A node is not stalled while it finds no leader anywhere, because no other node may be able to serve its
@@ -22,6 +24,7 @@
 //! executes a costly entry, such as the end of a restore. And the limit grows while
 //! [all disks are slow](super::disk_speed).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -29,9 +32,14 @@ use tokio::time::Instant;
 use super::Health;
 use super::reachability::Link;
 use crate::clock;
+use crate::readiness::Obstacle;
 
 /// A node is stalled after this many maximum election timeouts without progress.
 const STALLED_AFTER: u32 = 2;
+
+/// A follower that knows that its disk is full is stalled after this many heartbeats without progress. After one, an
+/// entry may just be on its way.
+const FULL_FOLLOWER_STALLED_AFTER: u32 = 2;
 
 /// A follower that applies entries may lag this many times as long, as it does during a burst of writes.
 const FOLLOWER_LAG_FACTOR: u32 = 5;
@@ -52,23 +60,34 @@ impl Health {
             self.update_factor(&mut measured);
             let link = self.link();
             let is_costly = self.local.applied_state.is_applying_costly_entry();
+            let limit = self.local.timing.election_max * STALLED_AFTER * self.disk_speed.common_factor();
             let observation = Observation {
                 applied: state.applied_index(),
                 committed: state.commit_index(),
                 is_elected: self.local.state.is_elected(),
                 elapsed: self.local.timing.heartbeat / if is_costly { COSTLY_ENTRY_FACTOR } else { 1 },
-                limit: self.local.timing.election_max * STALLED_AFTER * self.disk_speed.common_factor(),
+                limit,
+                idle_limit: if self.is_full_follower(link) {
+                    self.local.timing.heartbeat
+                        * FULL_FOLLOWER_STALLED_AFTER
+                        * self.disk_speed.common_factor()
+                } else {
+                    limit
+                },
             };
             match link {
                 _ if self.local.applied_state.apply_pause.is_active() => progress = Progress::default(),
                 Link::NoLeader => progress = Progress::default(),
                 Link::Unknown => {}
+                Link::LeftOut => progress = Progress::stalled(),
                 Link::LeaderElsewhere => progress.wait(&observation),
                 Link::Works | Link::LeaderUnreachable | Link::CutOff => progress.observe(&observation),
             }
             without_connection = match link {
                 Link::LeaderUnreachable | Link::CutOff => without_connection + self.local.timing.heartbeat,
-                Link::Works | Link::LeaderElsewhere | Link::NoLeader | Link::Unknown => Duration::ZERO,
+                Link::Works | Link::LeftOut | Link::LeaderElsewhere | Link::NoLeader | Link::Unknown => {
+                    Duration::ZERO
+                }
             };
             // A leader that no follower can reach resigns within this time, so its followers keep their clients.
             let is_cut_off = without_connection >= self.local.quorum_timeout();
@@ -78,6 +97,18 @@ impl Health {
             }
         }
     }
+
+    /// Whether this node's disk refuses writes, while a leader goes on. If all disks are full, no node serves better.
+    fn is_full_follower(&self, link: Link) -> bool {
+        let state = &self.local.state;
+        let has_working_leader = match link {
+            Link::Works => !state.is_elected() && self.can_leader_write.load(Ordering::Acquire),
+            _ => link == Link::LeaderElsewhere,
+        };
+        has_working_leader
+            && (state.readiness.has_vote_write_failed()
+                || self.condition().obstacle == Some(Obstacle::DiskFull))
+    }
 }
 
 fn log_change(is_stalled: bool, link: Link, observation: &Observation) {
@@ -86,6 +117,7 @@ fn log_change(is_stalled: bool, link: Link, observation: &Observation) {
     }
     let cause = match link {
         Link::LeaderUnreachable | Link::CutOff => "it cannot connect to its leader",
+        Link::LeftOut => "the leader's messages do not reach it",
         Link::LeaderElsewhere => "it does not follow the leader of the other voters",
         _ => "it is not applying committed entries",
     };
@@ -103,8 +135,10 @@ struct Observation {
     is_elected: bool,
     /// The time that this tick counts for.
     elapsed: Duration,
-    /// How long the node may go without progress.
+    /// How long the node may take to apply what was committed at one moment, before any factor.
     limit: Duration,
+    /// How long the node may go without applying an entry.
+    idle_limit: Duration,
 }
 
 #[derive(Default)]
@@ -120,6 +154,10 @@ struct Progress {
 }
 
 impl Progress {
+    fn stalled() -> Self {
+        Self { is_stalled: true, ..Self::default() }
+    }
+
     fn observe(&mut self, now: &Observation) {
         if now.applied >= self.goal.unwrap_or(now.committed) {
             *self = Self::default();
@@ -139,8 +177,8 @@ impl Progress {
         // A leader limits the rate of new entries itself, so it has no reason to fall behind. A stalled node
         // has to come close, or it would soon be stalled again.
         let lag_factor = if now.is_elected || self.is_stalled { 1 } else { FOLLOWER_LAG_FACTOR };
-        if self.idle >= now.limit || self.waited >= now.limit * lag_factor {
-            *self = Self { is_stalled: true, ..Self::default() };
+        if self.idle >= now.idle_limit || self.waited >= now.limit * lag_factor {
+            *self = Self::stalled();
         }
     }
 }
@@ -157,7 +195,14 @@ mod tests {
         let verdict = |(applied, committed)| {
             let elapsed = Duration::from_secs(1);
             let limit = Duration::from_secs(LIMIT_TICKS);
-            progress.observe(&Observation { applied, committed, is_elected, elapsed, limit });
+            progress.observe(&Observation {
+                applied,
+                committed,
+                is_elected,
+                elapsed,
+                limit,
+                idle_limit: limit,
+            });
             progress.is_stalled
         };
         indexes.map(verdict).collect()
@@ -188,6 +233,29 @@ mod tests {
             assert!(!stalled[..first_stalled].contains(&true));
             assert!(!stalled[first_stalled..].contains(&false));
         }
+    }
+
+    #[test]
+    fn a_short_idle_limit_stalls_only_a_node_that_applies_nothing() {
+        let is_stalled_after = |indexes: &[(u64, u64)]| {
+            let mut progress = Progress::default();
+            let elapsed = Duration::from_secs(1);
+            let (limit, idle_limit) = (elapsed * 20, elapsed * FULL_FOLLOWER_STALLED_AFTER);
+            for &(applied, committed) in indexes {
+                progress.observe(&Observation {
+                    applied,
+                    committed,
+                    is_elected: false,
+                    elapsed,
+                    limit,
+                    idle_limit,
+                });
+            }
+            progress.is_stalled
+        };
+        assert!(!is_stalled_after(&[(7, 7), (7, 7), (7, 7)]), "nothing to apply");
+        assert!(!is_stalled_after(&[(7, 8), (8, 9), (9, 10), (10, 11)]), "entries still fit");
+        assert!(is_stalled_after(&[(7, 7), (7, 8), (7, 8)]));
     }
 
     #[test]

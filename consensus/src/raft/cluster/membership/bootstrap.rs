@@ -85,7 +85,9 @@ impl Membership {
                 );
             }
             was_pair = is_pair;
-            self.check_removed().await;
+            if let Err(obstacle) = self.check_removed().await {
+                tracing::info!("not part of the cluster yet: {obstacle}");
+            }
             self.warn_without_leader(&mut warning_due);
             if let Err(obstacle) = self.reconcile_membership().await {
                 tracing::debug!("membership not reconciled yet: {obstacle}");
@@ -243,46 +245,6 @@ impl Membership {
         responses
     }
 
-    /// Checks whether this node was removed. Members do not call a removed node, so no message says so.
-    async fn check_removed(&self) {
-        let hears_leader = self.local.has_heard_leader(self.local.quorum_timeout());
-        let is_removed = if hears_leader || self.local.state.is_elected() {
-            false
-        } else {
-            // Without a leader the membership does not change.
-            let Some((_, leader)) = self.find_leader().await else { return };
-            !leader.members.iter().any(|listed| listed.node == self.local.id())
-        };
-        if !self.local.state.set_removed(is_removed) {
-            return;
-        }
-        if is_removed {
-            tracing::warn!(
-                "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
-                self.local.config.name,
-                self.local.config.address
-            );
-        } else {
-            tracing::info!("this node is a cluster member again");
-        }
-    }
-
-    /// Asks the other members for the current leader. Returns it with its own response.
-    async fn find_leader(&self) -> Option<(MemberEntry, NodeInfo)> {
-        let own = self.local.id();
-        let query = async |peer: Peer| self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
-        for known in self.peers.members().into_iter().filter(|listed| listed.node != own) {
-            let Some(found) = query(known.peer()).await else { continue };
-            let Some(listed) = found.leader_entry() else { continue };
-            // Only the leader itself is sure to have the newest membership.
-            let Some(leader) = query(listed.peer()).await else { continue };
-            if leader.leader == Some(leader.node) {
-                return Some((listed.clone(), leader));
-            }
-        }
-        None
-    }
-
     /// Reconciles the membership. A leader that is the only member updates its own name and address, and any
     /// leader finishes an interrupted change and removes replaced ids.
     /// A node that has lost its disk and is not a voter yet asks again to
@@ -302,17 +264,6 @@ impl Membership {
         let namesakes = members.iter().filter(|listed| listed.member.name == self.local.config.name);
         let is_replacing = namesakes.filter(|listed| listed.voter).any(|listed| listed.node != own);
         let is_awaited = former::may_join(&members, &self.local.config.name);
-        // The entry that added this node may have been lost with its leader. After a real removal, the current
-        // leader no longer expects this name. If another member has the name, this node must replace it instead.
-        if is_awaited
-            && !is_voter
-            && self.local.state.is_removed()
-            && let Some((leader, info)) = self.find_leader().await
-            && former::may_join(&info.members, &self.local.config.name)
-            && info.members.iter().all(|listed| listed.member.name != self.local.config.name)
-        {
-            return self.ask_to_join(&leader).await;
-        }
         let joins = self.local.config.joins || is_awaited;
         if joins && !is_voter && !is_replacing && self.peers.member(own).is_some() {
             // The leader that has added this node may have failed before giving it a vote.
@@ -509,7 +460,7 @@ impl Membership {
         })
     }
 
-    async fn ask_to_join(&self, leader: &MemberEntry) -> ClusterResult {
+    pub(super) async fn ask_to_join(&self, leader: &MemberEntry) -> ClusterResult {
         let request = ClusterRequest::Join { node: self.local.id(), member: self.local.as_member() };
         let joined = self.peers.delegate(leader, &request).await.map_err(Box::new);
         let Member { name, addr: address, .. } = self.local.as_member();

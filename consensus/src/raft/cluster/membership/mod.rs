@@ -18,6 +18,7 @@ mod bootstrap;
 mod delay;
 mod departure;
 mod former;
+mod removal;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,8 @@ pub(crate) struct Membership {
     /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
     has_founding_file: AtomicBool,
+    /// Whether the leader that this node followed has removed it. A later leader could not tell.
+    is_removal_certain: AtomicBool,
     delay: BootstrapDelay,
 }
 
@@ -86,6 +89,7 @@ impl Membership {
             lock: tokio::sync::Mutex::default(),
             survivor: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
+            is_removal_certain: AtomicBool::new(false),
             delay,
         })
     }
@@ -258,7 +262,8 @@ impl Membership {
                 return Ok(());
             }
             if !self.local.state.is_elected() {
-                return Err(ClusterError::LeadershipLost);
+                // No entry is in flight, so the next leader can go on.
+                return Err(ClusterError::NotLeader);
             }
             if Instant::now() >= deadline {
                 let behind = log.last.unwrap_or(0) - log.matched.unwrap_or(0);
@@ -270,6 +275,7 @@ impl Membership {
 
     /// Writes a membership and waits until it is committed. `retain` keeps voters that lose their vote as learners.
     async fn commit_membership(&self, change: ChangeMembers<u64, Member>, retain: bool) -> ClusterResult {
+        let _before_transfer = self.local.state.begin_membership_change().await;
         let leadership = self.local.leadership()?;
         let written = tokio::select! {
             written = self.local.raft.change_membership(change, retain) => written,
@@ -328,8 +334,8 @@ impl Membership {
         self.commit_membership(change, false).await
     }
 
-    /// Adds a node that asks to join. A node with a log must be a member already, so a removed node stays out.
-    /// A recovered cluster also accepts a [former] member that it still expects, because a removal ends that.
+    /// Adds a node that asks to join. A node with a log must be a member already, or have [lost its addition](removal),
+    /// so a removed node stays out. A recovered cluster also accepts a [former] member that it still expects, because a removal ends that.
     pub(crate) async fn admit(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
@@ -338,7 +344,9 @@ impl Membership {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
         }
         let is_awaited = former::may_join(&self.peers.members(), &member.name);
-        if found.initialized && self.peers.member(node).is_none() && !is_awaited {
+        let may_ask_again =
+            is_awaited || removal::may_have_lost_addition(&found, self.local.leadership()?.term);
+        if found.initialized && self.peers.member(node).is_none() && !may_ask_again {
             return Err(ClusterError::NotEmpty(member.name));
         }
         // A host that has lost its disk and returns under another name would count as two voters, one of them

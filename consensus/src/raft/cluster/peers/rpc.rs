@@ -168,6 +168,9 @@ pub(crate) struct NodeInfo {
     /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) archive: Option<String>,
+    /// The term of the node's last vote. Releases up to 0.18 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) term: Option<u64>,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
     pub(crate) level: u8,

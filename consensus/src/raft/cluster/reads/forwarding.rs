@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Reads;
@@ -19,6 +19,9 @@ use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachabl
 
 /// How many leaders in a row a node asks, if each is replaced before it answers.
 const LEADERS_ASKED_MAX: usize = 3;
+
+/// A silent member delays the shutdown of a former leader by no more than this, whatever the election timeouts are.
+const FORWARDING_END_TIME_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Forwarding {
@@ -109,6 +112,11 @@ impl Reads {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
+        // The request may have waited for its turn. A former leader stops once its followers no longer name it.
+        if self.local.state.last_vote().is_some_and(|vote| NodeId::new(vote.node) != leader.peer.node) {
+            return Err(Unreachable { is_unsent: true, ..Unreachable::new("the leader has changed") });
+        }
+
         let response = tokio::select! {
             biased;
             response = self.local.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
@@ -119,6 +127,29 @@ impl Reads {
             self.forget_forward_target(node);
         }
         response
+    }
+
+    /// Returns when no member forwards requests to this node any more; at once unless it has just stepped down.
+    ///
+    /// A former leader must not close its connections earlier. It refuses those requests, but without its response the
+    /// follower cannot tell whether they were executed.
+    pub(crate) async fn wait_until_forwarding_ends(&self) {
+        let Some(stepped_down) = self.local.state.stepped_down_at() else { return };
+        let own = Some(self.local.id());
+        let heartbeat = self.local.timing.heartbeat;
+        let ended = async {
+            while self.peers.query_all(&self.peers.members()).await.values().any(|info| info.leader == own) {
+                sleep(heartbeat / 10).await;
+            }
+            // The last requests use another connection than the reports, and may still be on their way.
+            sleep(heartbeat).await;
+        };
+
+        // After the quorum timeout, a follower has forgotten its leader even if it has heard of no other.
+        let deadline = stepped_down + self.local.quorum_timeout().min(FORWARDING_END_TIME_MAX);
+        if timeout_at(deadline, ended).await.is_err() {
+            tracing::debug!("no longer waiting for members to name another leader");
+        }
     }
 
     /// Sends a read-only request to the forward handler of any member, and returns the response.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use openraft::Vote;
 use serde::Deserialize as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::forwarding::Forwarding;
 pub use self::read_round::Arrival;
@@ -134,16 +134,11 @@ impl Reads {
         let state = &self.local.state;
         if state.applied_index() < index {
             let leadership = state.may_write().ok_or_else(|| self.local.not_leader())?;
-            let stalled = async {
-                while !state.readiness.is_stalled() {
-                    sleep(self.local.timing.heartbeat).await;
-                }
-            };
             // Without a timeout: the entries are in the log of this node.
             tokio::select! {
                 () = state.wait_until_applied(index) => {}
                 () = state.wait_until_lost(leadership) => return Err(self.local.not_leader()),
-                () = stalled => return Err(ReadError::Stalled),
+                () = state.readiness.stall_changed(false) => return Err(ReadError::Stalled),
             }
         }
         self.check_quarantine()
@@ -166,12 +161,15 @@ impl Reads {
         if self.local.applied_state.apply_pause.is_active() && state.applied_index() < index {
             return Err(ReadError::Paused);
         }
-        if state.readiness.is_stalled() && state.applied_index() < index {
-            return Err(ReadError::Stalled);
-        }
         // A follower applies nothing while it syncs the next entries.
         let time_max = self.local.quorum_timeout() * self.health.disk_speed().common_factor();
-        timeout(time_max, state.wait_until_applied(index)).await.map_err(|_| ReadError::Unconfirmed)?;
+        tokio::select! {
+            biased;
+            applied = timeout(time_max, state.wait_until_applied(index)) => {
+                applied.map_err(|_| ReadError::Unconfirmed)?;
+            }
+            () = state.readiness.stall_changed(false) => return Err(ReadError::Stalled),
+        }
         self.check_quarantine()
     }
 

@@ -26,9 +26,13 @@ async fn a_request_to_a_silent_leader_ends_with_an_unknown_outcome_when_another_
     echo(&trio, 0, &Arc::new(Semaphore::new(1)));
     let leader = trio.node(1).forward_target().await.unwrap();
     trio.cut_off(0);
+    // No election may end before the requests are sent.
+    trio.cut_off(2);
     for node in [1, 2] {
         trio.restart_as(node, HASTY).await;
     }
+    trio.heal();
+    trio.cut_off(0);
     let forward = |node| timeout(PATIENCE, trio.node(node).forward(&leader, Bytes::new(), FOR_EVER));
     // One of the two becomes the leader itself.
     for response in <[_; 2]>::from(tokio::join!(forward(1), forward(2))) {
@@ -78,4 +82,15 @@ async fn a_leader_that_has_handed_over_still_answers() {
     let request = Bytes::from_static(b"request");
     let (response, ()) = tokio::join!(trio.node(1).forward(&leader, request.clone(), FOR_EVER), hand_over);
     assert_eq!(response, Ok(request));
+}
+
+#[tokio::test]
+async fn a_request_for_a_former_leader_is_not_sent() {
+    let trio = Trio::start([CALM; 3]).await;
+    echo(&trio, 0, &Arc::new(Semaphore::new(1)));
+    let former = trio.node(1).forward_target().await.unwrap();
+    trio.node(0).transfer(Some("n1")).await.unwrap();
+
+    let error = trio.node(1).forward(&former, Bytes::new(), FOR_EVER).await.unwrap_err();
+    assert!(error.is_unsent, "{error}");
 }

@@ -1,8 +1,12 @@
 //! Nodes that exchange heartbeats, and still cannot serve their clients.
 
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
 use vaylix_proto::Reply;
 
-use super::trio::{self, CALM, HASTY, Trio, until};
+use super::trio::{self, CALM, ENDLESS, HASTY, Trio, until};
+use crate::raft::cluster::health::Link;
 use crate::{Consistency, Obstacle, ReadError};
 
 /// The follower with short timeouts.
@@ -42,6 +46,29 @@ async fn a_follower_that_reaches_only_the_other_follower_is_stalled() {
     trio.drop_calls(VICTIM, 0);
     trio.drop_calls(0, VICTIM);
     expect_stall_and_recovery(&trio).await;
+}
+
+#[tokio::test]
+async fn a_follower_behind_a_firewall_learns_from_its_leader_that_it_is_left_out() {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    trio.drop_calls(0, VICTIM);
+    trio.drop_calls(1, VICTIM);
+    let health = trio.rpc_handler(VICTIM).0.health.clone();
+    until("the follower has found the cause", || (health.link() == Link::LeftOut).then_some(())).await;
+    expect_stall_and_recovery(&trio).await;
+}
+
+#[tokio::test]
+async fn a_stall_ends_the_wait_for_an_entry() {
+    // Otherwise the wait lasts for the quorum timeout, which is longer than any test.
+    let trio = Trio::start([ENDLESS; 3]).await;
+    let cluster = trio.rpc_handler(VICTIM).0;
+    let mut wait = pin!(cluster.reads.wait_until_applied(u64::MAX));
+    assert_eq!(wait.as_mut().now_or_never(), None);
+
+    // The health task would take the stall back at its next tick, but it cannot run before this test yields.
+    cluster.local.state.readiness.set_stalled(true);
+    assert_eq!(wait.now_or_never(), Some(Err(ReadError::Stalled)));
 }
 
 #[tokio::test]

@@ -240,6 +240,13 @@ impl Trio {
         Obstacle(paths)
     }
 
+    /// Makes every write of the node's vote fail.
+    pub(super) fn obstruct_vote(&self, node: usize) -> Obstacle {
+        let path = self.dirs[node].path().join("vote.bin.tmp");
+        std::fs::create_dir(&path).unwrap();
+        Obstacle(vec![path])
+    }
+
     /// Nothing gets from the node to the others or back.
     pub(super) fn cut_off(&self, node: usize) {
         self.network.cut_off.lock().insert(node);
@@ -412,7 +419,7 @@ impl Trio {
     }
 }
 
-/// Directories under the names that the next segment of a log may get.
+/// Directories under the names of files that a node has to create.
 pub(super) struct Obstacle(Vec<PathBuf>);
 
 impl Obstacle {

@@ -54,6 +54,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         secret_count: None,
         fill: None,
         archive: None,
+        term: None,
         seeds: vec![("n2".into(), "n2.example:9173".into())],
         leader: Some(2),
         members: vec![listed],

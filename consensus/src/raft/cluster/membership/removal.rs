@@ -1,0 +1,119 @@
+//! What a node does when the leader does not list it.
+//!
+//! Either the node was removed, or the entry that added it was lost with an earlier leader. A removed node stays out,
+//! and the other one asks again. An addition can be lost only before the node has become a voter, and only in a change
+//! of leader.
+
+use std::sync::atomic::Ordering;
+
+use super::{Membership, former};
+use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::cluster::error::ClusterResult;
+use crate::raft::cluster::peers::{MemberEntry, NodeInfo};
+use crate::transport::Peer;
+
+/// Whether a node that the leader of this term does not list has never been a voter, and has never followed that leader.
+pub(super) fn may_have_lost_addition(node: &NodeInfo, leader_term: u64) -> bool {
+    !is_voter(node) && node.term.is_some_and(|term| term < leader_term)
+}
+
+/// Whether the node is a voter in its own newest membership. A removed voter never gets the entry that removes it.
+fn is_voter(node: &NodeInfo) -> bool {
+    node.members.iter().any(|listed| listed.node == node.node && listed.voter)
+}
+
+impl Membership {
+    /// Checks whether this node is still a member. Members call no other node, so no message tells it.
+    ///
+    /// # Errors
+    /// Why the leader has not added the node again, if it has asked.
+    pub(super) async fn check_removed(&self) -> ClusterResult {
+        let state = &self.local.state;
+        let mut leader = None;
+        if !self.local.has_heard_leader(self.local.quorum_timeout()) && !state.is_elected() {
+            // Without a leader the membership does not change.
+            let Some(found) = self.find_leader().await else { return Ok(()) };
+            leader = Some(found);
+        }
+        leader.take_if(|(_, info)| info.members.iter().any(|listed| listed.node == self.local.id()));
+
+        let has_changed = state.set_removed(leader.is_some());
+        let Some((leader, info)) = leader else {
+            self.is_removal_certain.store(false, Ordering::Release);
+            if has_changed {
+                tracing::info!("this node is a cluster member again");
+            }
+            return Ok(());
+        };
+        if self.may_ask_again(&info) {
+            tracing::info!(leader = %leader.member.name, "this node is not a member yet: asking to join again");
+            return self.ask_to_join(&leader).await;
+        }
+        if has_changed {
+            tracing::warn!(
+                "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
+                self.local.config.name,
+                self.local.config.address
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether this node asks a leader that does not list it to add it.
+    fn may_ask_again(&self, leader: &NodeInfo) -> bool {
+        let Some(own) = self.peers.own_report() else { return false };
+        // If another member has the name, this node must replace it instead.
+        if is_voter(&own) || leader.members.iter().any(|listed| listed.member.name == own.name) {
+            return false;
+        }
+        // A removal of a former member also ends the wait for it.
+        if former::may_join(&own.members, &own.name) && former::may_join(&leader.members, &own.name) {
+            return true;
+        }
+
+        // A leader of an earlier release reports no term, and would refuse.
+        let Some(term) = leader.term else { return false };
+        if !may_have_lost_addition(&own, term) {
+            self.is_removal_certain.store(true, Ordering::Release);
+        }
+        self.local.config.joins && !self.is_removal_certain.load(Ordering::Acquire)
+    }
+
+    /// Asks the other members for the current leader. Returns it with its own response.
+    async fn find_leader(&self) -> Option<(MemberEntry, NodeInfo)> {
+        let own = self.local.id();
+        let query = async |peer: Peer| self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
+        for known in self.peers.members().into_iter().filter(|listed| listed.node != own) {
+            let Some(found) = query(known.peer()).await else { continue };
+            let Some(listed) = found.leader_entry() else { continue };
+            // Only the leader itself is sure to have the newest membership.
+            let Some(leader) = query(listed.peer()).await else { continue };
+            if leader.leader == Some(leader.node) {
+                return Some((listed.clone(), leader));
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Member;
+
+    #[test]
+    fn only_a_node_without_a_vote_that_followed_an_earlier_leader_may_have_lost_its_addition() {
+        for (listed_as_voter, term, expected) in [
+            (None, Some(4), true),
+            (Some(false), Some(4), true),
+            (Some(true), Some(4), false),
+            (Some(false), Some(5), false),
+            (Some(false), None, false),
+        ] {
+            let entry = |voter| MemberEntry { node: 7, member: Member::new("n4", "n4.example:9173"), voter };
+            let members = listed_as_voter.map(entry).into_iter().collect();
+            let node = NodeInfo { node: 7, members, term, ..NodeInfo::default() };
+            assert_eq!(may_have_lost_addition(&node, 5), expected, "{listed_as_voter:?}, {term:?}");
+        }
+    }
+}

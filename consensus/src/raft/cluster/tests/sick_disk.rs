@@ -1,0 +1,98 @@
+//! A node that cannot store its vote delays no election.
+
+use openraft::Vote;
+use openraft::raft::VoteRequest;
+use tokio::time::{sleep, timeout};
+
+use super::injected_faults::request_vote;
+use super::trio::{ENDLESS, HASTY, PATIENCE, Trio, until};
+use crate::Obstacle;
+
+/// No election timeout ends here, so the test hangs if a healthy node ever waits for the sick one.
+#[tokio::test]
+async fn a_candidate_that_cannot_store_its_vote_asks_for_no_other() {
+    let mut trio = Trio::start([ENDLESS; 3]).await;
+    let [sick, healthy] = [1, 2];
+    trio.await_applied(0).await;
+    let obstacle = trio.obstruct_vote(sick);
+    let leader = trio.rpc_handler(0).identity();
+    let voter = trio.rpc_handler(healthy);
+    let vote_before = voter.0.local.state.last_vote();
+
+    trio.crash(0);
+    // It stands too, but fails its pre-votes, because the other follower has not noticed the exit.
+    voter.connection_ended(&leader);
+    until("the voter would grant a vote", || voter.0.local.state.contact.lost_at()).await;
+    let candidate = trio.rpc_handler(sick).0.election.clone();
+    tokio::spawn(async move { candidate.run_election().await });
+    let has_failed = || trio.node(sick).status().obstacle == Some(Obstacle::DiskFailing);
+    until("the sick node names its disk", || has_failed().then_some(())).await;
+
+    // The voter needs the former leader, and must not wait for the sick node meanwhile.
+    trio.rpc_handler(sick).connection_ended(&leader);
+    until("both have noticed", || trio.rpc_handler(sick).0.local.state.contact.lost_at()).await;
+    trio.wait_for_pre_votes(healthy, 3).await;
+    assert_eq!(voter.0.local.state.last_vote(), vote_before, "the healthy follower has granted a vote");
+    trio.start_node(0).await;
+    trio.set_through(&[0, healthy], "after").await;
+    obstacle.remove();
+    trio.await_applied(trio.leader().await).await;
+    until("the node is ready again", || trio.node(sick).status().obstacle.is_none().then_some(())).await;
+}
+
+/// Releases up to 0.18 ask for the same vote again and again if they cannot store their own.
+#[tokio::test]
+async fn a_vote_that_is_granted_again_does_not_restart_the_election_timeout() {
+    let mut trio = Trio::start([HASTY; 3]).await;
+    let leader = trio.leader().await;
+    let [sick, healthy] = [1, 2].map(|places| (leader + places) % 3);
+    trio.await_applied(leader).await;
+    trio.cut_off(sick);
+    trio.crash(leader);
+    let local = trio.rpc_handler(healthy).0.local.clone();
+    let vote = Vote::new(trio.node(healthy).status().term + 1, trio.rpc_handler(sick).0.local.id());
+    let is_granted = async || {
+        request_vote(&trio, healthy, sick, VoteRequest::new(vote, local.last_log())).await.vote_granted
+    };
+
+    // The voter honours the lease of its leader at first.
+    let first_grant = async {
+        while !is_granted().await {
+            sleep(HASTY.heartbeat).await;
+        }
+    };
+    timeout(PATIENCE, first_grant).await.expect("the vote is granted");
+    let began = local.state.contact.election_timeout_began();
+    assert!(began > local.state.contact.last(), "a new vote restarts the timeout");
+    assert!(is_granted().await);
+    assert_eq!(local.state.contact.election_timeout_began(), began);
+}
+
+#[tokio::test]
+async fn a_target_that_cannot_store_its_vote_refuses_the_transfer_until_it_can() {
+    let trio = Trio::start([ENDLESS; 3]).await;
+    let obstacle = trio.obstruct_vote(1);
+    let term = trio.node(0).status().term;
+
+    let refusal = trio.node(0).transfer(Some("n1")).await.unwrap_err().to_string();
+    assert!(refusal.contains("its disk cannot store a vote"), "{refusal}");
+    assert!(trio.node(0).is_leader());
+    assert_eq!(trio.node(0).status().term, term);
+
+    // No vote is due, so the node has to find out by itself that its disk works again.
+    obstacle.remove();
+    until("the node is ready again", || trio.node(1).status().obstacle.is_none().then_some(())).await;
+    assert_eq!(trio.node(0).transfer(Some("n1")).await.unwrap(), "n1");
+}
+
+#[tokio::test]
+async fn a_vote_whose_write_hangs_counts_as_a_failing_disk() {
+    let trio = Trio::start([ENDLESS; 3]).await;
+    let state = trio.rpc_handler(1).0.local.state.clone();
+    let write = state.readiness.begin_vote_write();
+    let obstacle = || trio.node(1).status().obstacle;
+
+    until("the node names its disk", || (obstacle() == Some(Obstacle::DiskFailing)).then_some(())).await;
+    drop(write);
+    assert_eq!(obstacle(), None);
+}
