@@ -30,7 +30,7 @@ use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
 
 use crate::connect::{ConnectionErrors, HTTP_2, dial, next_address};
-use crate::error::{Credential, Effect, Error, ErrorKind, FailedEndpoint};
+use crate::error::{Credential, Effect, Error, ErrorKind, FailedEndpoint, ServerError};
 use crate::output::{Waiting, print_status};
 use crate::password::is_jwt;
 use crate::password_file::PasswordFile;
@@ -39,6 +39,9 @@ use crate::settings::{Login, Settings};
 
 /// The words by which a removed node differs from one that is starting or stopping.
 const REMOVED: &str = "was removed from its cluster";
+
+/// The words by which a node says that it has waited for a leader for longer than an election takes.
+const LEADERLESS: &str = "has had no leader for";
 
 /// Marks a read that no leader has confirmed.
 const STALE_HEADER: &str = "vaylix-stale";
@@ -67,6 +70,9 @@ const LEADER_SERVICE: &str = "vaylix.data.leader";
 const NO_CONTROL_PLANE: &str =
     "unexpected response from this address: is that the control plane? Its port is 9174 by default";
 
+const NO_LEADER_ENDPOINT: &str =
+    "none of the endpoints is the leader; pass the leader's control plane address to --endpoint";
+
 /// The properties of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
@@ -83,6 +89,8 @@ impl Kind {
         Self { effect: Effect::Read, is_long: false, is_pinned: false, shows_waiting_time: false };
     /// Changes nothing, but reads much data.
     pub(crate) const LONG_READ: Self = Self { is_long: true, shows_waiting_time: true, ..Self::READ };
+    /// The same for something that only this node has.
+    pub(crate) const LONG_READ_HERE: Self = Self { is_pinned: true, ..Self::LONG_READ };
     /// Changes something.
     pub(crate) const CHANGE: Self = Self { effect: Effect::Change, ..Self::READ };
     /// Changes something, and may take long.
@@ -156,8 +164,6 @@ pub(crate) struct Client {
     /// Shared by clones, so that a command warns once.
     has_warned_of_stale_data: Arc<AtomicBool>,
     refuses_stale_data: bool,
-    /// How long a request is repeated while it finds no leader.
-    leader_wait: Duration,
 }
 
 impl Client {
@@ -173,7 +179,6 @@ impl Client {
             node: None,
             has_warned_of_stale_data: Arc::default(),
             refuses_stale_data: false,
-            leader_wait: Duration::ZERO,
         })
     }
 
@@ -278,26 +283,11 @@ impl Client {
 
     /// It is not generic, so that it is compiled once and not for each message.
     async fn call_encoded(&mut self, kind: Kind, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
-        let mut deadline = None;
-        loop {
-            let response = self.send(kind, message.clone(), async |mut grpc, request| {
-                grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
-            });
-            // Otherwise its large state would be part of the future of every command.
-            let response = Box::pin(response).await;
-
-            let may_succeed_later = match &response {
-                Ok(_) => false,
-                // The node may have named a leader that cannot be reached from here. It soon forwards requests again.
-                Err(Error::Unreachable(_)) => self.node.is_some(),
-                Err(error) => error.lacks_leader(),
-            };
-            let now = Instant::now();
-            if !may_succeed_later || now >= *deadline.get_or_insert(now + self.leader_wait) {
-                return response;
-            }
-            tokio::time::sleep(LEADER_PAUSE).await;
-        }
+        let response = self.send(kind, message, async |mut grpc, request| {
+            grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
+        });
+        // Otherwise its large state would be part of the future of every command.
+        Box::pin(response).await
     }
 
     /// The same for a request that may be large. It then has a token of its own.
@@ -368,16 +358,49 @@ impl Client {
         }
     }
 
-    /// Sends a request to an endpoint that answers it.
-    ///
-    /// If a node cannot be reached, the next one is tried; also if its response is lost, unless the request may have
-    /// changed something. If a follower refuses an operation of the leader, the request is sent once more, to the
-    /// leader it names. A read also goes to the next node if this one has no leader.
+    /// Sends a request, and repeats it while the leader is changing. A node that finds no leader has executed nothing.
     async fn send<R>(
         &mut self,
         kind: Kind,
         message: Bytes,
         method: impl AsyncFn(Grpc<Channel>, Request<Bytes>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Error> {
+        let mut deadline = None;
+        loop {
+            let mut is_leader_changing = false;
+            let response = self.send_to_endpoints(kind, &message, &method, &mut is_leader_changing).await;
+
+            let may_succeed_later = match &response {
+                Err(Error::Stale(_)) => true,
+                // The leader that a node has named may be stopping, or unreachable from here.
+                Err(Error::Unreachable(_)) => is_leader_changing,
+                Err(Error::Refused(refusal)) => is_leader_changing && is_of_unavailable_node(refusal, kind),
+                _ => false,
+            };
+            if !may_succeed_later || Instant::now() >= *deadline.get_or_insert_with(|| self.leader_deadline())
+            {
+                return response;
+            }
+            tokio::time::sleep(LEADER_PAUSE).await;
+        }
+    }
+
+    /// When a wait for a new leader that begins now is given up.
+    fn leader_deadline(&self) -> Instant {
+        Instant::now() + self.timeout.unwrap_or(LEADER_WAIT_MAX).min(LEADER_WAIT_MAX)
+    }
+
+    /// Sends a request to an endpoint that answers it. Sets `is_leader_changing` if a node may soon have a leader for it.
+    ///
+    /// If a node cannot be reached, the next one is tried; also if its response is lost, unless the request may have
+    /// changed something. If a follower refuses an operation of the leader, the request is sent once more, to the
+    /// leader it names. A read also goes to the next node if this one has no leader.
+    async fn send_to_endpoints<R>(
+        &mut self,
+        kind: Kind,
+        message: &Bytes,
+        method: &impl AsyncFn(Grpc<Channel>, Request<Bytes>) -> Result<Response<R>, Status>,
+        is_leader_changing: &mut bool,
     ) -> Result<R, Error> {
         let mut candidates: VecDeque<String> = match &self.node {
             Some(node) => VecDeque::from([node.address.clone()]),
@@ -434,14 +457,15 @@ impl Client {
                 }
                 error => return Err(error),
             };
-            let seeks_leader =
-                refusal.is(Stable::FollowerWriteRejected) && !was_redirected && !kind.is_pinned;
-            let is_unconfirmed_read =
-                kind.effect == Effect::Read && refusal.is(Stable::ReplicationAcknowledgementUnavailable);
-            if seeks_leader && let Some(leader) = &refusal.leader {
+            let lacks_leader = refusal.is(Stable::FollowerWriteRejected) && !kind.is_pinned;
+            *is_leader_changing |= lacks_leader && !refusal.message.contains(LEADERLESS);
+            if lacks_leader
+                && !was_redirected
+                && let Some(leader) = &refusal.leader
+            {
                 was_redirected = true;
                 candidates = VecDeque::from([leader.clone()]);
-            } else if seeks_leader || is_unconfirmed_read || refusal.is(Stable::EngineWorkerClosed) {
+            } else if is_of_unavailable_node(&refusal, kind) {
                 // Another endpoint may be the leader, or know it. A server that is starting or stopping has executed nothing.
                 if refusal.message.contains(REMOVED) && !kind.is_pinned && self.node.take().is_some() {
                     // A removed node tells its status, so an earlier call may have chosen it.
@@ -477,11 +501,6 @@ impl Client {
     /// Makes a read fail if no leader confirms it.
     pub(crate) fn refuse_stale_data(&mut self) {
         self.refuses_stale_data = true;
-    }
-
-    /// Makes further requests wait for a change of leader. For a command that would otherwise stop halfway.
-    pub(crate) fn wait_for_leader(&mut self) {
-        self.leader_wait = LEADER_WAIT_MAX;
     }
 
     /// Warns once that the node's data may be stale. `reason` continues "the node at ADDRESS".
@@ -520,8 +539,29 @@ impl Client {
         Err(Error::Unreachable(failures))
     }
 
-    /// Sends all further requests to the leader among the endpoints.
+    /// Sends all further requests to the leader among the endpoints. Waits while the leader is changing.
     pub(crate) async fn switch_to_leader(&mut self) -> Result<(), Error> {
+        let deadline = self.leader_deadline();
+        let mut named_before = None;
+        loop {
+            let Some(mut follower) = self.switch_or_find_follower().await? else { return Ok(()) };
+
+            // The user may lack the permission for the status, or no node may lead.
+            let status = follower.call(Kind::READ, GetStatusRequest::default()).await;
+            let has_status = status.is_ok();
+            let named = status.ok().and_then(|answer| answer.status?.leader).map(|leader| leader.name);
+            let is_settled = named.is_some() && named == named_before;
+            if !has_status || is_settled || Instant::now() >= deadline {
+                let hint = named.map(|name| format!(". The leader is {name}")).unwrap_or_default();
+                return Err(Error::Local(format!("{NO_LEADER_ENDPOINT}{hint}")));
+            }
+            named_before = named;
+            tokio::time::sleep(LEADER_PAUSE).await;
+        }
+    }
+
+    /// Switches to the leader if it is among the endpoints. Otherwise returns a client for another node.
+    async fn switch_or_find_follower(&mut self) -> Result<Option<Self>, Error> {
         let mut failures = Vec::new();
         let mut follower = None;
         let mut candidates = VecDeque::from(self.endpoints.clone());
@@ -532,7 +572,7 @@ impl Client {
             match health {
                 Ok(answer) if answer.status() == ServingStatus::Serving => {
                     self.node = client.node;
-                    return Ok(());
+                    return Ok(None);
                 }
                 Err(Error::Unreachable(more)) => failures.extend(more),
                 Ok(_) => follower = Some(client),
@@ -542,17 +582,7 @@ impl Client {
         if failures.len() == self.endpoints.len() {
             return Err(Error::Unreachable(failures));
         }
-        let mut message =
-            "none of the endpoints is the leader; pass the leader's control plane address to --endpoint"
-                .to_owned();
-        // The name is only a hint: the user may lack the permission for the status, or no node may lead.
-        if let Some(mut follower) = follower
-            && let Ok(answer) = follower.call(Kind::READ, GetStatusRequest::default()).await
-            && let Some(leader) = answer.status.and_then(|status| status.leader)
-        {
-            message += &format!(". The leader is {}", leader.name);
-        }
-        Err(Error::Local(message))
+        follower.map(Some).ok_or_else(|| Error::Local(NO_LEADER_ENDPOINT.to_owned()))
     }
 
     /// The timeout for a request of this kind.
@@ -590,6 +620,13 @@ impl Client {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the node has executed nothing, and another node or a later attempt may.
+fn is_of_unavailable_node(refusal: &ServerError, kind: Kind) -> bool {
+    refusal.is(Stable::EngineWorkerClosed)
+        || refusal.is(Stable::FollowerWriteRejected) && !kind.is_pinned
+        || refusal.is(Stable::ReplicationAcknowledgementUnavailable) && kind.effect == Effect::Read
 }
 
 fn is_stale(headers: &MetadataMap) -> bool {

@@ -96,11 +96,6 @@ impl Error {
             || self.is(Stable::ReplicationAcknowledgementUnavailable)
     }
 
-    /// Whether the request has found no leader. It has then changed nothing.
-    pub(crate) fn lacks_leader(&self) -> bool {
-        matches!(self, Self::Stale(_)) || self.is(Stable::FollowerWriteRejected)
-    }
-
     /// Whether the reader of the output has gone, which is not reported as an error.
     pub(crate) fn is_broken_pipe(&self) -> bool {
         matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::BrokenPipe)

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::Span;
-use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_consensus::{BoxFuture, Consistency, Node, ReadError, View};
 use vaylix_engine::state::StateView;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, api_token};
@@ -21,6 +21,9 @@ use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
 use crate::core::limits::READ_CONFIRMATION_TIMEOUT;
 use crate::core::watch::Watches;
 use crate::core::{ClientContext, Gateway, Identity, Keys, Listener, Operation, RequestContext, errors};
+
+/// The pause before a read that has found no leader is confirmed again.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of a method of [`Caller`].
 pub type CallFuture<'a, T> = BoxFuture<'a, Result<T, CallError>>;
@@ -147,8 +150,7 @@ impl Caller {
             let node = &self.gateway.node;
             // A leader that is merely busy must not return stale data. One without a quorum fails by itself.
             let time_max = if node.is_leader() { Duration::MAX } else { READ_CONFIRMATION_TIMEOUT };
-            let confirmed =
-                timeout(time_max, node.read(Consistency::Linearizable)).await.ok().and_then(Result::ok);
+            let confirmed = timeout(time_max, read_across_elections(node)).await.ok().flatten();
             let is_confirmed = confirmed.is_some();
             let view = confirmed.or_else(|| node.try_read(Consistency::LinearizableOnLeader));
             self.client.read_time_ms = view.map(|view| view.now_ms);
@@ -409,7 +411,7 @@ impl Caller {
         })
     }
 
-    /// Adds the leader's address to an `SRV-037` for a client of the control plane.
+    /// Adds the leader's address to an `SRV-037` for a client of the control plane, or says that an election is overdue.
     pub(crate) async fn or_leader<T, E: Into<CallError>>(
         &self,
         result: Result<T, E>,
@@ -421,6 +423,12 @@ impl Caller {
         {
             let address = self.gateway.query_leader().await.and_then(|report| report.admin_address);
             *detail = address.map(ErrorDetail::Leader);
+            if let Some(time) = self.gateway.node.overdue_election() {
+                // `vaylixctl` stops waiting for a leader at these words.
+                let seconds = time.as_secs();
+                reply.message =
+                    format!("this node has had no leader for {seconds} s: {}", reply.message).into();
+            }
         }
         result
     }
@@ -465,5 +473,22 @@ fn refusal(admission: Admission) -> ErrorReply {
     match admission {
         Admission::Refused(answer) => answer.complete().err().unwrap_or_else(errors::unsupported),
         _ => errors::unsupported(),
+    }
+}
+
+/// Confirms a read, and tries again for a short time while the leader is changing.
+async fn read_across_elections(node: &Node) -> Option<View> {
+    let begun = tokio::time::Instant::now();
+    loop {
+        match node.read(Consistency::Linearizable).await {
+            Err(ReadError::NotLeader { .. } | ReadError::Unconfirmed)
+                if begun.elapsed() < READ_CONFIRMATION_TIMEOUT
+                    && node.is_initialized()
+                    && node.overdue_election().is_none() =>
+            {
+                sleep(ELECTION_POLL_INTERVAL).await;
+            }
+            confirmed => return confirmed.ok(),
+        }
     }
 }

@@ -31,6 +31,9 @@ use crate::render::{bytes, keys, time, yes_or_no};
 const CHUNK_BYTES: usize = 240 * 1024;
 const CHUNKS_BUFFERED_MAX: usize = 4;
 
+/// How often a file is uploaded again, because the leader has changed.
+const UPLOAD_REPEATS_MAX: usize = 3;
+
 /// The feature level at which the leases of etcd's API outlast a restore.
 const LASTING_LEASES_LEVEL: u32 = 4;
 
@@ -85,10 +88,10 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             let first = session.client.clone();
             session.client.switch_to_leader().await?;
             if let Some(file) = file {
-                return restore_file(session, file, message).await;
+                return restore_file_at_leader(session, file, message).await;
             }
             check_same_backup(first, &mut session.client, &message.name).await?;
-            restore(&mut session, &message.name.clone(), message).await
+            restore(&mut session, &message.name.clone(), Kind::LONG_READ, message).await
         }
         BackupVerb::Delete { name } => {
             let effect = format!("backup {name} will be deleted from this node");
@@ -324,7 +327,31 @@ async fn list(mut session: Session) -> Result<(), Error> {
     session.ui.show(&all, &table(&["NAME", "SIZE", "WRITTEN", "MANIFEST"], all.backups.iter().map(row)))
 }
 
-async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
+/// Restores a local file. The upload stays on one node, so the restore starts again if leadership moves meanwhile.
+async fn restore_file_at_leader(
+    mut session: Session,
+    file: &Path,
+    message: RestoreBackupRequest,
+) -> Result<(), Error> {
+    // A pipe cannot be read again.
+    let repeats_max = if file.is_file() { UPLOAD_REPEATS_MAX } else { 0 };
+    for _ in 0..repeats_max {
+        match restore_file(&mut session, file, message.clone()).await {
+            Err(error) if error.is(Code::FollowerWriteRejected) => {
+                print_status("the leader has changed, and nothing was restored: starting again")?;
+                session.client.switch_to_leader().await?;
+            }
+            restored => return restored,
+        }
+    }
+    restore_file(&mut session, file, message).await
+}
+
+async fn restore_file(
+    session: &mut Session,
+    file: &Path,
+    message: RestoreBackupRequest,
+) -> Result<(), Error> {
     let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
     if file.is_file()
         && std::fs::File::open(file).is_ok_and(|file| vaylix_etcd_snapshot::Snapshot::open(file).is_ok())
@@ -350,7 +377,7 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     let cleanup = format!("run `vaylixctl backup delete {name} --endpoint {}`", session.client.address());
     let restoring = async {
         check_manifest_of_upload(file, uploaded.backup.as_ref())?;
-        restore(&mut session, &label, message).await
+        restore(session, &label, Kind::LONG_READ_HERE, message).await
     };
     let restored = tokio::select! {
         restored = restoring => restored,
@@ -386,11 +413,17 @@ fn entries(count: u64) -> String {
     if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") }
 }
 
-/// Shows what would be restored, asks for a confirmation, and restores. `label` names the backup.
-async fn restore(session: &mut Session, label: &str, message: RestoreBackupRequest) -> Result<(), Error> {
+/// Shows what would be restored, asks for a confirmation, and restores. `label` names the backup, and `plan_kind`
+/// says whether a later leader may have it too.
+async fn restore(
+    session: &mut Session,
+    label: &str,
+    plan_kind: Kind,
+    message: RestoreBackupRequest,
+) -> Result<(), Error> {
     let details = session.ui.is_table();
     let planning = RestoreBackupRequest { validate_only: true, details, ..message.clone() };
-    let plan = session.client.call(Kind::LONG_READ, planning).await?;
+    let plan = session.client.call(plan_kind, planning).await?;
     // An earlier release ignores the option.
     if message.with_users && plan.access.is_none() {
         return Err(Error::Local(
