@@ -335,7 +335,8 @@ impl Watch for Findings {
     }
 }
 
-/// A node may refuse to start only on files that are damaged or unreadable. It then exits, and is started again.
+/// A node may refuse to start only on files that are damaged or unreadable, or on a disk that refuses writes. It then
+/// exits, and is started again.
 pub(crate) fn judge_failed_start(process: &Process, error: &(dyn Error + 'static)) {
     let name = name_of(process.node);
     if matches!(error.downcast_ref(), Some(StartError::OldCopy(_))) && process.refuse_replaced_data() {
@@ -344,6 +345,9 @@ pub(crate) fn judge_failed_start(process: &Process, error: &(dyn Error + 'static
 
     let machine = process.world.machine(process.node);
     let is_expected = match error.downcast_ref::<StartError>() {
+        Some(StartError::Storage(error)) if error.is_transient() && process.disk.refusal.lock().is_some() => {
+            true
+        }
         Some(StartError::Storage(error)) if process.unreadable.is_some() => {
             error.is_io() && !error.is_damage()
         }

@@ -18,6 +18,8 @@ pub(crate) struct Disk {
     state: Mutex<State>,
     pub(crate) syncs: AtomicU64,
     pub(crate) is_full: AtomicBool,
+    /// The error with which the disk refuses writes, whatever reserve is released.
+    pub(crate) refusal: Mutex<Option<io::ErrorKind>>,
     has_crashed: AtomicBool,
 }
 
@@ -36,6 +38,7 @@ impl Disk {
             state: Mutex::new(state),
             syncs: AtomicU64::new(0),
             is_full: false.into(),
+            refusal: Mutex::default(),
             has_crashed: false.into(),
         }
     }
@@ -82,7 +85,14 @@ impl Disk {
 }
 
 impl Probe for Disk {
-    fn before(&self, _: Operation, path: &Path) -> io::Result<()> {
+    fn before(&self, operation: Operation, path: &Path) -> io::Result<()> {
+        if let Some(error) = *self.refusal.lock()
+            && path.parent().is_some_and(|parent| parent.starts_with(&self.root))
+            && can_be_refused(operation, path)
+        {
+            return Err(error.into());
+        }
+
         let mut state = self.state.lock();
         let Some((mode, CrashPoint::OnDisk { file, changes })) = &mut state.armed else { return Ok(()) };
         if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(*file)) {
@@ -113,4 +123,16 @@ impl Probe for Disk {
         }
         self.syncs.fetch_add(1, Ordering::Relaxed);
     }
+}
+
+/// Whether a disk that refuses writes fails this operation.
+///
+/// The log repeats a refused write of a segment on its own thread until it succeeds, and there is no such thread here.
+/// Its callers see a write that hangs, so the faults make it hang instead.
+fn can_be_refused(operation: Operation, path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_in_log = path.parent().is_some_and(|parent| parent.ends_with("wal"));
+    let is_of_segment =
+        is_in_log && !["origin", "reserve", "purge"].iter().any(|other| name.starts_with(other));
+    matches!(operation, Operation::Create | Operation::Write | Operation::Allocate) && !is_of_segment
 }

@@ -28,7 +28,7 @@ pub(crate) const UNREACHABLE_LEADER: &str = "an unreachable leader";
 pub(crate) const WITHOUT_PARTICIPANTS: &str = "a source without its participants";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
-pub(crate) const RARE_STATES: [(&str, &str); 19] = [
+pub(crate) const RARE_STATES: [(&str, &str); 20] = [
     (SNAPSHOT_INSTALLED, "installing a snapshot from the leader"),
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
@@ -36,6 +36,7 @@ pub(crate) const RARE_STATES: [(&str, &str); 19] = [
     ("an early election", "the leader's process has exited"),
     ("initial members that wait for their volumes", "none has a bootstrap file"),
     ("a leader that is not ready and hands over", "is not ready and has transferred leadership"),
+    ("a vote that cannot be stored", "failed to persist vote"),
     ("a stalled node", "this node is stalled"),
     (UNREACHABLE_LEADER, "cannot connect to this leader"),
     ("a stalled leader", "this leader is stalled"),

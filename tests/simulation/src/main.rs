@@ -56,7 +56,7 @@ use self::world::seconds;
 const FIXED_SEEDS: Range<u64> = 0..8;
 
 /// The faults in the code that the simulator has to find, each with the words of its finding.
-const KNOWN_FAULTS: [(InjectedFault, &[&str]); 20] = [
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 21] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
     (InjectedFault::ReadIndexApplied, STALE_READ),
     (InjectedFault::ReadsUnconfirmed, STALE_READ),
@@ -77,6 +77,7 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 20] = [
     (InjectedFault::NamesakeKept, NO_PROGRESS),
     (InjectedFault::FindingBlocksFailover, NO_PROGRESS),
     (InjectedFault::UnreachableSuccessor, NO_PROGRESS),
+    (InjectedFault::FailedCandidateWaitedFor, NO_PROGRESS),
     (InjectedFault::ReadErrorIsDamage, &["takes an intact file for corrupt"]),
 ];
 
@@ -262,6 +263,12 @@ fn followers_with_findings_take_over_from_a_full_leader() {
     let full =
         Incident { at: seconds(30), victim: Victim::Leader, fault: Fault::FullDisk, lasts: seconds(60) };
     expect_progress_unless(InjectedFault::FindingBlocksFailover, 3, &[full]);
+}
+
+#[test]
+fn a_leader_is_elected_beside_a_successor_that_cannot_store_its_vote() {
+    let incidents = plan::restart_beside_sick_disk(Fault::ExhaustedDisk);
+    expect_progress_unless(InjectedFault::FailedCandidateWaitedFor, 3, &incidents);
 }
 
 #[test]

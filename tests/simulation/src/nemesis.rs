@@ -1,6 +1,7 @@
 //! Carries out the incidents of a plan, and restarts the nodes that have crashed.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::durable_files::{CrashMode, Files};
 use crate::network::Link;
 use crate::plan::{CrashPoint, FAULTY_TIME, Fault, Incident, Plan, Victim};
 use crate::process::{Driver, FOUNDING_FILE};
-use crate::world::{Conditions, World, name_of};
+use crate::world::{Conditions, World, name_of, seconds};
 
 pub(crate) struct Nemesis {
     world: Arc<World>,
@@ -165,7 +166,10 @@ impl Nemesis {
         let slot = &mut self.slots[node];
         let now = self.world.now();
         let restarts_itself = std::mem::take(&mut self.world.machine(node).restarts_itself);
-        let restart_at = if restarts_itself { now } else { now + slot.downtime };
+        // A supervisor pauses before it starts a server again that could not start.
+        let has_refusing_disk = self.world.machine(node).conditions.disk_refusal.is_some();
+        let downtime = if has_refusing_disk { slot.downtime.max(seconds(1)) } else { slot.downtime };
+        let restart_at = if restarts_itself { now } else { now + downtime };
         slot.restart_at = if now < self.calm_at { self.calm_at.min(restart_at) } else { restart_at };
         if let Some(driver) = slot.driver.take() {
             self.world.note(format_args!("{} has crashed", name_of(node)));
@@ -187,11 +191,8 @@ impl Nemesis {
             Victim::Leader => leader.into_iter().collect(),
             Victim::Followers => self.world.nodes().filter(|node| Some(*node) != leader).collect(),
             Victim::All => self.world.nodes().collect(),
-            Victim::LowestIds(count) => {
-                let with_id = |node| Some((self.world.process(node)?.server()?.0.identity().node, node));
-                let by_id: BTreeMap<_, _> = self.world.nodes().filter_map(with_id).collect();
-                by_id.into_values().take(count).collect()
-            }
+            Victim::LowestIds(count) => self.running_by_id().take(count).collect(),
+            Victim::Successor => self.running_by_id().filter(|node| Some(*node) != leader).take(1).collect(),
             Victim::SameAs(earlier) => self.victims.get(&earlier).copied().into_iter().collect(),
         };
         let first = *victims.first()?;
@@ -217,6 +218,12 @@ impl Nemesis {
         Some(first)
     }
 
+    fn running_by_id(&self) -> impl Iterator<Item = usize> {
+        let with_id = |node| Some((self.world.process(node)?.server()?.0.identity().node, node));
+        let by_id: BTreeMap<_, _> = self.world.nodes().filter_map(with_id).collect();
+        by_id.into_values()
+    }
+
     pub(crate) fn hit(&mut self, node: usize, fault: Fault, lasts: Duration) {
         let slot = &mut self.slots[node];
         match fault {
@@ -232,6 +239,7 @@ impl Nemesis {
             }
             Fault::Leaves => {}
             Fault::TakesOver => self.request(node, async |node| node.request_leadership().await.is_ok()),
+            Fault::HandsOver => self.request(node, async |node| node.transfer_leadership().await.is_ok()),
             Fault::Load => clients::add_load(&self.world, node, lasts),
             Fault::Snapshot => self.request(node, async |node| node.snapshot().await.is_ok()),
             _ => self.active.push((node, fault, self.calm_at.min(self.world.now() + lasts))),
@@ -279,6 +287,14 @@ impl Nemesis {
                 Fault::Frozen => own.is_frozen = true,
                 Fault::HungDisk => own.is_disk_hung = true,
                 Fault::FullDisk => own.is_disk_full = true,
+                Fault::ExhaustedDisk => {
+                    own.is_disk_full = true;
+                    own.disk_refusal = Some(ErrorKind::StorageFull);
+                }
+                Fault::FailingDisk => {
+                    own.is_disk_hung = true;
+                    own.disk_refusal = Some(ErrorKind::Other);
+                }
                 Fault::Unmounted => own.is_unmounted = true,
                 Fault::SlowApply(time) => own.apply_time_max = Some(time),
                 Fault::SlowDisk(time) => own.sync_time = own.sync_time.max(time),

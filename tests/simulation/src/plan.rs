@@ -85,6 +85,8 @@ pub(crate) enum Victim {
     All,
     /// So many running nodes with the lowest ids, which win the ties between successors.
     LowestIds(usize),
+    /// The follower that stands for election first when the leader's process ends.
+    Successor,
     /// The victim of the incident with this number.
     SameAs(usize),
 }
@@ -114,6 +116,10 @@ pub(crate) enum Fault {
     HungDisk,
     /// Its log gets no more space. Its reserves last for votes, snapshots and the entries of a leader.
     FullDisk,
+    /// Its disk is full, and releasing a reserve frees nothing. Only the space that its log has allocated remains.
+    ExhaustedDisk,
+    /// Its disk refuses every write with an error.
+    FailingDisk,
     /// Replaces [`Shape::apply_time_max`].
     SlowApply(Duration),
     /// Its wall clock is so many milliseconds ahead.
@@ -131,6 +137,8 @@ pub(crate) enum Fault {
     Leaves,
     /// The operator makes it the leader.
     TakesOver,
+    /// It transfers its leadership to a voter of its choice, as before a shutdown.
+    HandsOver,
     Snapshot,
     /// Clients send it writes quickly enough to fill the window.
     Load,
@@ -149,9 +157,13 @@ pub(crate) enum CrashPoint {
 
 const KINDS: usize = 24;
 const FULL_DISK_KIND: usize = 20;
+const RESERVE_BYTES: u64 = 4 << 10;
 
 /// A burst of load lasts until a leader without a quorum has stepped down.
 const LOAD_TIME: Duration = millis(1_500);
+
+/// Long enough for the judge to demand progress from the other nodes, after one of them has restarted.
+const SICK_DISK_TIME: Duration = seconds(30);
 
 /// The time of a scripted sequence: after the bootstrap, and before the random faults.
 const OPENING: Range<Duration> = millis(3_500)..seconds(8);
@@ -163,13 +175,13 @@ impl Plan {
         let mut kinds: Vec<_> = (0..KINDS).collect();
         rng.shuffle(&mut kinds);
         kinds.truncate(rng.usize(2..=KINDS));
-        let shape = Shape {
+        let mut shape = Shape {
             nodes: pick(rng, [3, 3, 5]),
             step: millis(pick(rng, [2, 10, 10, 10, 20])),
             distance: millis(pick(rng, [0, 0, 10, 80])),
             sync_time: millis(pick(rng, [0, 0, 1, 10])),
             apply_time_max: millis(pick(rng, [0, 5, 50])),
-            reserve_bytes: if kinds.contains(&FULL_DISK_KIND) { 4 << 10 } else { 0 },
+            reserve_bytes: if kinds.contains(&FULL_DISK_KIND) { RESERVE_BYTES } else { 0 },
             segment_bytes: pick(rng, [4 << 10, 32 << 10]),
             snapshot_log_bytes: pick(rng, [2 << 10, 2 << 10, 16 << 10, 256 << 10]),
             has_bad_clocks: rng.u8(..4) == 0,
@@ -221,6 +233,13 @@ impl Plan {
             return Self { seed, shape, incidents: Vec::new(), ending: Ending::Recovery };
         }
 
+        // Its own random numbers, so that the rest of a seed's plan does not depend on it.
+        let sick_rng = &mut Rng::with_seed(seed.rotate_left(u64::BITS / 2));
+        if sick_rng.bool() {
+            shape.reserve_bytes = RESERVE_BYTES;
+            add_sick_disk(sick_rng, shape, &mut incidents);
+        }
+
         let otherwise = pick(rng, [Ending::Nothing, Ending::Recovery]);
         Self {
             seed,
@@ -238,7 +257,7 @@ impl Plan {
             distance: Duration::ZERO,
             sync_time: Duration::ZERO,
             apply_time_max: Duration::ZERO,
-            reserve_bytes: 4 << 10,
+            reserve_bytes: RESERVE_BYTES,
             segment_bytes: 32 << 10,
             snapshot_log_bytes: 256 << 10,
             has_bad_clocks: false,
@@ -247,6 +266,52 @@ impl Plan {
         };
         Self { seed, shape, incidents: incidents.to_vec(), ending: Ending::Nothing }
     }
+}
+
+/// One disk refuses or hangs every write, while the other nodes restart, join and transfer leadership.
+fn add_sick_disk(rng: &mut Rng, shape: Shape, incidents: &mut Vec<Incident>) {
+    let begins = millis(rng.u64(10_000..80_000));
+    // Among other faults a majority is rarely healthy, and the judge then demands no progress.
+    if rng.u8(..3) > 0 {
+        let later = incidents.iter_mut().filter(|incident| incident.at >= begins);
+        later.for_each(|incident| incident.at += SICK_DISK_TIME);
+    }
+
+    let any = Victim::Node(rng.usize(..shape.nodes));
+    let victim = pick(rng, [any, Victim::Leader, Victim::Successor, Victim::Successor]);
+    let fault = pick(rng, [Fault::ExhaustedDisk, Fault::ExhaustedDisk, Fault::FailingDisk, Fault::HungDisk]);
+    incidents.push(Incident { at: begins, victim, fault, lasts: SICK_DISK_TIME });
+
+    // The first event often comes before the sick node has had to write anything.
+    let mut at = begins + pick(rng, [Duration::ZERO, Duration::ZERO, millis(300), seconds(3)]);
+    for _ in 0..rng.usize(1..=3) {
+        let any = Victim::Node(rng.usize(..shape.nodes));
+        let kill = Fault::Crash(CrashMode::Killed, CrashPoint::Now);
+        let (victim, fault) = pick(
+            rng,
+            [
+                (Victim::Leader, kill),
+                (Victim::Leader, kill),
+                (Victim::Leader, Fault::HandsOver),
+                (any, kill),
+                (any, Fault::TakesOver),
+                (any, Fault::Leaves),
+                (any, Fault::LostDisks { at_once: 1, rounds: 1 }),
+            ],
+        );
+        incidents.push(Incident { at, victim, fault, lasts: millis(rng.u64(200..3_000)) });
+        at += millis(rng.u64(..4_000));
+    }
+}
+
+/// The leader restarts, just after the disk of its successor has got this fault.
+pub(crate) fn restart_beside_sick_disk(fault: Fault) -> [Incident; 2] {
+    let at = seconds(10);
+    let kill = Fault::Crash(CrashMode::Killed, CrashPoint::Now);
+    [
+        Incident { at, victim: Victim::Successor, fault, lasts: SICK_DISK_TIME },
+        Incident { at, victim: Victim::Leader, fault: kill, lasts: seconds(1) },
+    ]
 }
 
 /// A firewall closes the zone of two nodes, soon after one of them has become the leader.

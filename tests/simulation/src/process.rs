@@ -320,7 +320,9 @@ impl Driver {
     pub(crate) fn take_turn(&self) {
         let Process { world, node, started, .. } = &*self.process;
         let now = started.1 + (world.now() - started.0);
-        self.process.disk.is_full.store(world.machine(*node).conditions.is_disk_full, Ordering::Relaxed);
+        let conditions = world.machine(*node).conditions;
+        self.process.disk.is_full.store(conditions.is_disk_full, Ordering::Relaxed);
+        *self.process.disk.refusal.lock() = conditions.disk_refusal;
         let turn = async {
             let missed = now.saturating_duration_since(Instant::now());
             if !missed.is_zero() {

@@ -73,6 +73,8 @@ pub(crate) struct Conditions {
     pub(crate) is_frozen: bool,
     pub(crate) is_disk_hung: bool,
     pub(crate) is_disk_full: bool,
+    /// The error with which the disk refuses writes.
+    pub(crate) disk_refusal: Option<std::io::ErrorKind>,
     pub(crate) is_unmounted: bool,
     /// Replaces that of the shape.
     pub(crate) apply_time_max: Option<Duration>,
