@@ -39,7 +39,7 @@ pub(crate) const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
 pub(crate) const ROOM_WAIT_PAUSE: Duration = Duration::from_secs(10);
 
 /// How often a long listing checks whether the node is short of memory, and how long it may then wait for room.
-pub(crate) const MEMORY_POLL: Duration = Duration::from_secs(2);
+pub(crate) const MEMORY_POLL: Duration = Duration::from_millis(250);
 
 /// Reads of many keys whose answers one connection can have in memory before they are encoded. Its user has
 /// twice as many.

@@ -8,8 +8,8 @@ use axum::body::Body;
 use http::Response;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
+use vaylix_access::BoxFuture;
 use vaylix_access::etcd::Listing;
-use vaylix_access::{BoxFuture, MemoryLevel};
 use vaylix_etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp, TxnResponse, response_op};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
@@ -124,7 +124,7 @@ async fn in_pieces(
 ) -> Response<Body> {
     let is_long = shared_bytes > WHOLE_LISTING_BYTES_MAX;
     let mut of_values = None;
-    if is_long && is_memory_short(&room) {
+    if is_long && room.shared.gateway.is_memory_short() {
         of_values = room.for_message(Use::HugeResponse, shared_bytes).await;
     }
     let of_keys = room.for_message(Use::Keys, own_bytes).await;
@@ -144,7 +144,7 @@ async fn in_pieces(
 async fn keep_values(room: &Room, bytes: usize, mut taken: Option<Taken>) -> Status {
     while taken.is_none() {
         sleep(MEMORY_POLL).await;
-        if is_memory_short(room) {
+        if room.shared.gateway.is_memory_short() {
             let Ok(granted) = timeout(MEMORY_POLL, room.for_message(Use::HugeResponse, bytes)).await else {
                 let reason =
                     "this node is short of memory, and its clients are reading too many long responses";
@@ -154,8 +154,4 @@ async fn keep_values(room: &Room, bytes: usize, mut taken: Option<Taken>) -> Sta
         }
     }
     std::future::pending().await
-}
-
-fn is_memory_short(room: &Room) -> bool {
-    room.shared.gateway.memory_level() != MemoryLevel::Normal
 }

@@ -3,6 +3,7 @@
 //! A request changes the state several times and wakes no task: the connection looks at the state when a
 //! timeout could be over.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,8 +28,8 @@ struct State {
     in_progress: usize,
     /// Of these, responses that wait until the client reads more of them.
     unread: usize,
-    /// The timeout of a write that waits for the client. With HTTP/1.1, its request may have ended already.
-    write_deadline: Option<Instant>,
+    /// From when until when at most a write waits for the client. With HTTP/1.1, its request may have ended already.
+    blocked: Option<Range<Instant>>,
     /// Whether it has ever had a request.
     has_begun: bool,
     /// Whether the client has sent the preface of HTTP/2.
@@ -57,7 +58,7 @@ impl Default for Activity {
         let state = State {
             in_progress: 0,
             unread: 0,
-            write_deadline: None,
+            blocked: None,
             has_begun: false,
             is_http2: false,
             is_evicted: false,
@@ -77,16 +78,16 @@ impl Default for Activity {
 }
 
 impl Activity {
-    /// Since when the server has had nothing to do for the connection; none while it has.
+    /// Since when the server has had nothing to do for the connection, or could send it nothing; none otherwise.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let state = self.state.lock();
-        state.is_idle().then_some(state.since)
+        if state.is_idle() { Some(state.since) } else { state.blocked.as_ref().map(|blocked| blocked.start) }
     }
 
     /// Whether a response waits for the client to read it.
     pub(crate) fn is_sending(&self) -> bool {
         let state = self.state.lock();
-        state.unread > 0 || state.write_deadline.is_some()
+        state.unread > 0 || state.blocked.is_some()
     }
 
     /// Closes the connection as soon as no request is in progress.
@@ -188,14 +189,14 @@ impl Activity {
 
     /// Notes that a write waits for the client, until `deadline` at most.
     pub(crate) fn note_blocked_write(&self, deadline: Instant) {
-        self.state.lock().write_deadline = Some(deadline);
+        self.state.lock().blocked = Some(Instant::now()..deadline);
     }
 
     /// Notes that a blocked write has continued. HTTP/1.1 takes a body of any size at once, so its request has ended
     /// long before a slow client has read the response.
     pub(crate) fn note_progress(&self) {
         let mut state = self.state.lock();
-        state.write_deadline = None;
+        state.blocked = None;
         if state.has_begun {
             state.since = Instant::now();
             state.last_progress = Some(state.since);
@@ -228,7 +229,9 @@ impl Activity {
             (0, true) => state.since + limits.idle_time_max,
             (0, false) => state.since + limits.handshake_time_max,
         };
-        state.is_idle().then_some(deadline.max(state.write_deadline.unwrap_or(deadline)))
+        state
+            .is_idle()
+            .then_some(state.blocked.as_ref().map_or(deadline, |blocked| blocked.end.max(deadline)))
     }
 
     /// Returns when the connection has timed out or was evicted.

@@ -202,6 +202,9 @@ mod tests {
         for download in &mut downloads {
             download.wait_for_client(Instant::now());
         }
+        // This one waits for memory that its own unsent bytes hold.
+        downloads[4].wait_for_service();
+        all[4].activity().note_blocked_write(Instant::now() + IDLE_PROTECTION);
         tokio::time::advance(SILENT_AFTER).await;
         for steady in &mut downloads[..4] {
             steady.wait_for_client(Instant::now());

@@ -82,6 +82,7 @@ pub(crate) struct Memory {
     /// See [`Memory::new`].
     configured_bytes: Option<u64>,
     thresholds: Mutex<Option<Thresholds>>,
+    is_short: AtomicBool,
     is_high: AtomicBool,
     is_full: AtomicBool,
     is_at_ceiling: AtomicBool,
@@ -227,6 +228,7 @@ impl Memory {
         let memory = Self {
             configured_bytes: limit_bytes,
             thresholds: Mutex::default(),
+            is_short: AtomicBool::new(false),
             is_high: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
             is_at_ceiling: AtomicBool::new(false),
@@ -309,6 +311,7 @@ impl Memory {
             lacks_disk: false,
         };
         self.is_at_ceiling.store(resident >= judge.thresholds.ceiling, Ordering::Relaxed);
+        self.is_short.store(judge.is_high || resident >= limit / 5 * 4, Ordering::Relaxed);
         let was_full = self.is_full.swap(judge.is_full, Ordering::Relaxed);
         let was_high = self.is_high.swap(judge.is_high, Ordering::Relaxed);
         if judge.is_full && !was_full {
@@ -334,6 +337,13 @@ impl Gateway {
     #[must_use]
     pub fn memory_level(&self) -> MemoryLevel {
         self.memory.level()
+    }
+
+    /// Whether the process has 80 % of its limit. Unlike the [level](Self::memory_level), this does not depend on how much
+    /// of it the keys need, and so it also shows what clients hold.
+    #[must_use]
+    pub fn is_memory_short(&self) -> bool {
+        self.memory.is_short.load(Ordering::Relaxed)
     }
 
     /// Begins to watch the memory of the process, until the gateway is gone.

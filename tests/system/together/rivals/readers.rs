@@ -2,6 +2,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use vaylix_etcd_proto::etcdserverpb::{
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::grpc::{channel, streaming, unary, with_authorization};
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, http};
+use vaylix_testkit::{Server, http, wait};
 
 use super::unread::Unread;
 use crate::clients::{finish, with_base64};
@@ -139,4 +140,35 @@ fn stopped_etcd_clients_hold_up_no_other_connection_of_their_user() -> Result<()
 fn stopped_etcd_clients_hold_up_nobody_without_authentication() -> Result<()> {
     let server = Server::start(&[&FLAGS[..], &["--disable-auth"]].concat())?;
     check(&server, Connection::open(server.address())?, &Etcd::new(&server, ""))
+}
+
+/// A listing keeps the values that are replaced while it lasts. Only two of these fit into the room.
+#[test]
+fn a_node_that_runs_short_of_memory_ends_the_listings_that_have_no_room() -> Result<()> {
+    const SHORT_BYTES: u64 = 210 << 20;
+    let server = Server::start(&["--etcd-port", "0", "--disable-auth", "--memory-limit-bytes", "256MiB"])?;
+    let mut session = Connection::open(server.address())?;
+    let value = Bytes::from(vec![0; VALUE_BYTES]);
+    for number in 0..100 {
+        session.call(&set_command(&format!("k/{number}"), value.clone()))??;
+    }
+    let mut slow = Vec::new();
+    for _ in 0..3 {
+        let mut client = Unread::open(server.etcd_address(), "", 1000)?;
+        ensure!(client.send("POST /v3/kv/range", &with_base64(ALL_KEYS))?);
+        slow.push(client);
+    }
+
+    for number in 0.. {
+        if server.resident_bytes()? >= SHORT_BYTES {
+            break;
+        }
+        session.call(&set_command(&format!("other/{number}"), value.clone()))??;
+    }
+    let error = wait::until("a listing ends", || {
+        std::thread::sleep(Duration::from_millis(200));
+        slow.iter_mut().find_map(|client| client.read_more(100_000).err())
+    });
+    assert_eq!(error.to_string(), "the stream was reset");
+    Ok(())
 }

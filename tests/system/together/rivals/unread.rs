@@ -8,7 +8,9 @@ use vaylix_testkit::http;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
+const WINDOW_UPDATE: u8 = 8;
 
 /// The field `:status: 200` in HPACK.
 const STATUS_OK: u8 = 0x88;
@@ -53,11 +55,23 @@ impl Unread {
         if self.receive(HEADERS)?[0] != STATUS_OK {
             return Ok(false);
         }
+        self.receive_data(self.window_bytes.into())?;
+        Ok(true)
+    }
+
+    /// Reads so many more bytes of the first response.
+    pub(super) fn read_more(&mut self, len: u32) -> Result<()> {
+        let updates = [0, 1].map(|stream| frame(WINDOW_UPDATE, 0, stream, &len.to_be_bytes()));
+        self.connection.write_all(&updates.concat())?;
+        self.receive_data(len as usize)
+    }
+
+    fn receive_data(&mut self, len: usize) -> Result<()> {
         let mut received_len = 0;
-        while received_len < usize::from(self.window_bytes) {
+        while received_len < len {
             received_len += self.receive(DATA)?.len();
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Repeats a request until it is refused. At least `count_min` must succeed.
@@ -77,6 +91,7 @@ impl Unread {
             self.connection.read_exact(&mut head)?;
             let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
             self.connection.read_exact(&mut payload)?;
+            ensure!(head[3] != RESET, "the stream was reset");
             if head[3] == kind {
                 return Ok(payload);
             }
