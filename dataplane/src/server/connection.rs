@@ -34,12 +34,12 @@ use vaylix_access::{
     AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Login, MemoryLevel, Metric,
     PREFETCH_KEYS_MAX, RequestContext, Watches, claim_of, errors,
 };
+use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
 use vaylix_proto::hello::{Agreement, Capabilities};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::{Request, RequestId, WriteId, peek_get_keys};
-use vaylix_proto::{Command, Reply};
 
 use vaylix_telemetry::Trace;
 
@@ -54,6 +54,7 @@ use super::reply_len::{body_len, value_body_len};
 use super::room::Taken;
 use super::serve::Server;
 use super::session::{Action, Session, check_deadline, deadline};
+use super::shared_frame::shares_memory;
 use crate::input::reserve_for_read;
 
 /// Why a connection ended.
@@ -308,16 +309,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Ok(())
     }
 
-    /// Waits until the user has room for an answer, or refuses the read that has made it.
+    /// Waits until the user has room for an answer, or refuses the read that has made it. Values can do without room.
     async fn wait_for_answer_room(&mut self, answer: &mut AuditedResponse, len: usize) -> Result<(), End> {
-        if self.replies.outbox().try_take_room(len) {
+        if answer.result().as_ref().is_ok_and(shares_memory) || self.replies.outbox().try_take_room(len) {
             return Ok(());
         }
         let mut place = Taken::default();
-        let shares_memory = matches!(answer.result(), Ok(Reply::Value(_) | Reply::Strings(_)));
         // A write has happened, so its answer cannot be refused.
         let is_write = answer.revision().is_some();
-        if shares_memory || is_write || self.server.rooms.waiting_copies.try_take(1, &mut place) {
+        if is_write || self.server.rooms.waiting_copies.try_take(1, &mut place) {
             let taken = self.wait_for_room(self.server.rooms.answers.for_len(len).take(len)).await?;
             self.replies.outbox().keep_room(taken);
         } else {

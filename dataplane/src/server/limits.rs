@@ -27,8 +27,8 @@ pub(crate) const REPLY_BYTES_LOW: usize = 16 * 1024;
 /// A request or an answer above this size waits for room among such messages of its user.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// Answers above this size have their own room. A slow reader holds it for long, and no answer with one value of the
-/// default size limit waits for it.
+/// Answers above this size have their own room. A slow reader holds it for long, and shorter answers must not wait
+/// for that.
 pub(crate) const LONG_ANSWER_BYTES: usize = 2 * 1024 * 1024;
 
 /// Lists and pages of one user that wait for such room. Each has its own copy of the keys.

@@ -11,6 +11,7 @@
 //! | `transaction` | what is queued between MULTI and EXEC |
 //! | `replies` | answers in the order of the requests |
 //! | `reply_len` | how long a reply is, before it is encoded |
+//! | `room`, `shared_frame` | the memory of large messages; answers that need none |
 //! | `limits` | every limit |
 
 mod connection;
@@ -25,6 +26,7 @@ mod room;
 mod serve;
 mod session;
 mod settings;
+mod shared_frame;
 mod transaction;
 
 pub use listener::{BindError, Listener, ShutdownSummary, Socket, sessions_possible, sessions_within};

@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
 use vaylix_access::{AuditedResponse, Pending, Pipeline};
 use vaylix_proto::error::WireError;
-use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder};
+use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder, HEADER_LEN};
 use vaylix_proto::response::encode_reply_at;
 use vaylix_proto::watch::PushFrame;
 use vaylix_proto::{ErrorReply, Text};
@@ -24,6 +24,7 @@ use super::limits::{
 };
 use super::reply_len::{PREFIX_LEN, body_len};
 use super::room::{AnswerRooms, Taken};
+use super::shared_frame::{self, shares_memory};
 
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
@@ -48,6 +49,8 @@ pub(crate) struct Outbox {
     /// What a read that is answered next has seen at least, if the client wants revisions.
     read_revision: Option<u64>,
     encoder: FrameEncoder,
+    /// What is sent before `encoded`: the parts of a [shared frame](shared_frame), and the answers before it.
+    parts: VecDeque<Bytes>,
     encoded: BytesMut,
     room: AnswerRooms,
     /// What `encoded` has of the room of its user, until most of it has been sent.
@@ -79,6 +82,7 @@ impl Replies {
             max_frame_len,
             read_revision,
             encoder: FrameEncoder::new(compression, COMPRESSION_THRESHOLD_BYTES, max_frame_len),
+            parts: VecDeque::new(),
             encoded: BytesMut::new(),
             room,
             taken: Taken::default(),
@@ -174,9 +178,23 @@ impl Outbox {
             answer = answer.map_err(|error| ErrorReply { message: Text::new(), ..error });
         }
         let revision = revision.map(|revision| if answer.is_ok() { revision } else { 0 });
-        self.encoder
-            .encode(&mut self.encoded, |body| encode_reply_at(id, revision, &answer, body))
-            .map_err(|_| FrameTooSmall)?;
+        let body = |body: &mut BytesMut| encode_reply_at(id, revision, &answer, body);
+        if let Ok(reply) = &answer
+            && len > LARGE_MESSAGE_BYTES
+            && shares_memory(reply)
+            && !self.try_take_room(len)
+        {
+            let mut frame = BytesMut::with_capacity(HEADER_LEN + size_of::<u64>() + len);
+            let mut plain =
+                FrameEncoder::new(Compression::None, COMPRESSION_THRESHOLD_BYTES, self.max_frame_len);
+            plain.encode(&mut frame, body).map_err(|_| FrameTooSmall)?;
+            if !self.encoded.is_empty() {
+                self.parts.push_back(Bytes::copy_from_slice(&std::mem::take(&mut self.encoded)));
+            }
+            self.parts.extend(shared_frame::parts(&frame, reply));
+            return Ok(());
+        }
+        self.encoder.encode(&mut self.encoded, body).map_err(|_| FrameTooSmall)?;
         self.take_room_for_backlog();
         Ok(())
     }
@@ -229,7 +247,7 @@ impl Outbox {
 
     /// Whether the client has to read before it gets more such frames.
     pub(crate) fn has_pushed_enough(&self) -> bool {
-        self.encoded.len() >= PUSHED_BYTES_HIGH
+        !self.parts.is_empty() || self.encoded.len() >= PUSHED_BYTES_HIGH
     }
 
     /// The longest body that may be sent, without the revision.
@@ -255,12 +273,13 @@ impl Outbox {
 
     /// Whether the client has to read before more requests are answered.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.encoded.len() >= if self.taken.is_empty() { REPLY_BYTES_LOW } else { REPLY_BYTES_HIGH }
+        !self.parts.is_empty()
+            || self.encoded.len() >= if self.taken.is_empty() { REPLY_BYTES_LOW } else { REPLY_BYTES_HIGH }
     }
 
     /// Whether everything has been sent.
     pub(crate) fn is_empty(&self) -> bool {
-        self.encoded.is_empty() && !self.is_unflushed
+        self.parts.is_empty() && self.encoded.is_empty() && !self.is_unflushed
     }
 
     /// For how long the client has accepted none of the data that waits for it.
@@ -278,9 +297,9 @@ impl Outbox {
     where
         S: AsyncWrite + Unpin,
     {
-        let before = self.encoded.len();
+        let before = self.sent_bytes;
         let poll = self.poll_write(stream, context);
-        if poll.is_ready() || self.encoded.len() < before {
+        if poll.is_ready() || self.sent_bytes > before {
             self.stalled_since = None;
             self.release_sent();
         } else if self.stalled_since.is_none() {
@@ -293,12 +312,17 @@ impl Outbox {
     where
         S: AsyncWrite + Unpin,
     {
-        while !self.encoded.is_empty() {
-            let sent = ready!(Pin::new(&mut *stream).poll_write(context, &self.encoded))?;
+        while !self.parts.is_empty() || !self.encoded.is_empty() {
+            let next = self.parts.front().map_or(&*self.encoded, |part| part);
+            let sent = ready!(Pin::new(&mut *stream).poll_write(context, next))?;
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.encoded.advance(sent);
+            match self.parts.front_mut() {
+                Some(part) => part.advance(sent),
+                None => self.encoded.advance(sent),
+            }
+            self.parts.pop_front_if(|part| part.is_empty());
             self.sent_bytes += sent as u64;
             self.is_unflushed = true;
         }
@@ -334,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_answers_delay_no_single_value_and_are_scarce_only_while_a_session_waits() {
+    async fn long_answers_delay_no_shorter_one_and_are_scarce_only_while_a_session_waits() {
         let rooms = UserRooms::new(ROOM_BYTES);
         let slow = [(); 2].map(|()| with_unread(&rooms, ANSWER_BYTES));
         let single = with_unread(&rooms, 1536 * 1024);

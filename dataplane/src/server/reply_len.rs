@@ -9,9 +9,13 @@ use vaylix_proto::{ErrorReply, Reply};
 /// Request id and status.
 pub(crate) const PREFIX_LEN: usize = 17;
 
+/// The length before a value, and the byte that tells whether a slot of a list has a value.
+pub(crate) const VALUE_PREFIX_LEN: usize = 4;
+pub(crate) const SLOT_MARK_LEN: usize = 1;
+
 /// The body that answers a value of `value_len` bytes.
 pub(crate) fn value_body_len(value_len: usize) -> usize {
-    PREFIX_LEN + 4 + value_len
+    PREFIX_LEN + VALUE_PREFIX_LEN + value_len
 }
 
 /// The body that carries this reply.

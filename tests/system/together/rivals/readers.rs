@@ -98,6 +98,7 @@ fn check(server: &Server, mut session: Connection, etcd: &Etcd) -> Result<()> {
         ensure!(client.send(&format!("POST {path}"), body)?, "{path} is refused");
         stopped.push(client);
     }
+    stopped[0].read_more(1000).context("the later clients have waited for the first to be disconnected")?;
     // The responses have 290 MB.
     let grown_mib = server.resident_bytes()?.saturating_sub(before) >> 20;
     ensure!(grown_mib < 150, "{grown_mib} MiB");

@@ -71,9 +71,11 @@ fn unread_answers_of_many_sessions_take_only_the_room_of_their_user() -> Result<
         session.send(&read)?;
         session.flush()?;
     }
-    // A client that reads gets its answer, because the server closes sessions that do not.
-    let Reply::Strings(values) = sessions[12].receive(&read)?? else { anyhow::bail!("no values") };
-    assert_eq!(values.len(), 32);
+    // No session waits for another, and none is closed in favour of another.
+    let values = Reply::Strings(vec![Some(vec![b'v'; VALUE_BYTES].into()); 32]);
+    for session in sessions.iter_mut().rev().step_by(11) {
+        ensure!(session.receive(&read)?? == values);
+    }
     shared.pay.work()?;
     let peak = shared.nodes.servers()[0].peak_resident_bytes()?;
     // The answers have 800 MB, and the room has 64 MiB.
