@@ -8,7 +8,14 @@ from commands import shell, try_shell
 from node import images
 from places import ROOT
 
-COMMITS = {"0.13": "521b7e6d", "0.14": "5b9d2c2e", "0.15": "d68d1313", "0.16": "10a9bd93", "0.17": "1590cb29"}
+COMMITS = {
+    "0.13": "521b7e6d",
+    "0.14": "5b9d2c2e",
+    "0.15": "d68d1313",
+    "0.16": "10a9bd93",
+    "0.17": "1590cb29",
+    "0.18": "a0b665a4",
+}
 # The images of these releases have the oldest programs that are kept. Their tags still decide whether
 # the chart runs its setup Job.
 SUBSTITUTES = {"0.13": "0.15", "0.14": "0.15"}

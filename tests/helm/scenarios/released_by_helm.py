@@ -1,4 +1,4 @@
-"""Helm upgrades the releases of 0.13, 0.14, 0.16 and 0.17: first the chart, and then the image."""
+"""Helm upgrades the releases of 0.13, 0.14 and 0.16 to 0.18: first the chart, and then the image."""
 
 import released
 from application import Application, create_url
@@ -9,7 +9,7 @@ from release import CURRENT_CHART, Release
 
 
 def main() -> None:
-    for version in "0.13", "0.14", "0.16", "0.17":
+    for version in "0.13", "0.14", "0.16", "0.17", "0.18":
         release = Release(f"from-{version[2:]}", image=released.image(version))
         release.chart = released.chart(version)
         release.upgrade()

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use vaylix_testkit::cluster::Cluster;
-use vaylix_testkit::outcome::outcome;
+use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::isolated;
 use vaylix_testkit::server::PROGRAM;
-use vaylix_testkit::{Server, ctl, scratch};
+use vaylix_testkit::{Server, ctl, scratch, skip};
 
 use crate::trial::{SLOW_ELECTIONS, TIMEOUT, Trial};
 
@@ -69,10 +69,9 @@ fn a_rolling_upgrade_with_a_downgrade_loses_no_write() {
     trial.finish_and_check();
 }
 
-#[test]
-#[ignore = "run by `tests/slow previous_release`"]
-fn access_files_work_with_its_server() {
-    let server = Server::start(&[&format!("{PROGRAM}{}", programs().join("vaylix").display())]).unwrap();
+/// Applies the example's access files to this server. Returns the diff that a reviewer with only `inspect` gets.
+fn apply_and_review(program: &Path) -> Outcome {
+    let server = Server::start(&[&format!("{PROGRAM}{}", program.display())]).unwrap();
     let access = |password: &str, words: &[&str]| {
         let mut command = ctl::program(&ctl::admin_address(&server), &["access"]);
         command.args(words).args(["platform.yaml", "shop.yaml"]).env("VAYLIX_PASSWORD", password);
@@ -83,7 +82,23 @@ fn access_files_work_with_its_server() {
     access("vaylix", &["diff"]).ok();
 
     let reviewer = ctl::run(&server, "token create platform.plan").ok();
-    access(reviewer.trim(), &["diff"]).failed(2, "servers before release 0.18");
+    access(reviewer.trim(), &["diff"])
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn access_files_work_with_its_server() {
+    apply_and_review(&programs().join("vaylix")).ok();
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn access_files_require_an_administrator_on_release_0_17() {
+    let Some(releases) = std::env::var_os("VAYLIX_RELEASED_PROGRAMS") else {
+        return skip::report("VAYLIX_RELEASED_PROGRAMS is missing");
+    };
+    let program = std::path::absolute(releases).unwrap().join("0.17/vaylix");
+    apply_and_review(&program).failed(2, "servers before release 0.18");
 }
 
 fn lead(trial: &Trial, node: usize) {
