@@ -41,6 +41,7 @@ function ask(name, scope, plan) {
           "p",
           { class: "banner warn" },
           "Passwords and API tokens that you have changed or revoked since the backup will become valid again.",
+          " So can JWTs, if the backup has no trust rule for a user whose rule you have reset.",
         ),
       facts([
         ["Created", h("span", { id: "restore-taken" }, plan.createdAtMs ? taken : "unknown")],

@@ -73,7 +73,7 @@ function conditionDoubt({ conditions }) {
         "Only a final * is a wildcard",
         `${claim}=${value} matches only a claim that contains an asterisk.`,
       ];
-    if (/\s[^\s=]+=/.test(value))
+    if (/\s[^\s=,]+=/.test(value))
       return [
         "Each condition needs its own line",
         `This rule would compare ${claim} with all of "${value}".`,

@@ -35,13 +35,12 @@ function authentication(user) {
   return user.issuers ? "API token or certificate" : "API token, JWT or certificate";
 }
 
+/** The trust rules, or null. The users must be manageable even where the rules cannot be read, as during an upgrade. */
+const visibleRules = () => (may("admin") ? everything("/v1/trust", "rules").catch(() => null) : null);
+
 /** A page of users. For those who may read the trust rules, each has the `issuers` whose JWTs log in as it. */
 async function fetchPage(token) {
-  const [{ rows, nextToken }, rules] = await Promise.all([
-    page("/v1/users", "users")(token),
-    // The users must be listed even where the rules cannot be, as during an upgrade.
-    may("admin") ? everything("/v1/trust", "rules").catch(() => null) : null,
-  ]);
+  const [{ rows, nextToken }, rules] = await Promise.all([page("/v1/users", "users")(token), visibleRules()]);
   const issuersOf = ({ name }) =>
     new Set(rules.filter((rule) => rule.user === name).map((rule) => rule.issuer));
   return { rows: rows.map((user) => ({ ...user, issuers: rules && [...issuersOf(user)] })), nextToken };
@@ -184,7 +183,11 @@ export function users(body, actions) {
   }
 
   async function drop(user) {
-    const [tokens, usage] = await Promise.all([validTokens(user.name), get("/v1/team-usage")]);
+    const [tokens, usage, rules] = await Promise.all([
+      validTokens(user.name),
+      get("/v1/team-usage"),
+      visibleRules(),
+    ]);
     const leases = Number(usage.users?.find((one) => one.user === user.name)?.leaseCount ?? 0);
     // Without inspect, the node does not count the leases of other users.
     const leased = may("inspect")
@@ -214,6 +217,12 @@ export function users(body, actions) {
           ended.filter(Boolean).map((text) => h("li", {}, text)),
         ),
         h("p", {}, "Keys without a lease are kept, and no roles are deleted."),
+        rules?.some((rule) => rule.user === user.name && rule.resetAtMs) &&
+          h(
+            "p",
+            { class: "banner bad" },
+            "A trust rule of this user was reset. Reset any later rule too, or it can accept the stolen tokens again.",
+          ),
       ],
       label: "Delete",
       act: () => remove(path`/v1/users/${user.name}`),

@@ -59,6 +59,18 @@ pub(crate) fn losses(before: &Rules, after: &Rules) -> Vec<String> {
     warnings
 }
 
+/// The warnings for a restore of users. Only the leader reads the backup's rules, so any reset may be lost.
+pub(crate) fn at_risk(present: &Rules) -> Vec<String> {
+    let warning = |((issuer, user), reset_at_ms)| {
+        format!(
+            "a restore of users can lose the reset of {} for user {user}; afterwards, run `vaylixctl trust reset` \
+             for each restored or new rule of {issuer} that lacks it and matches a JWT that it has ended",
+            timestamp(reset_at_ms)
+        )
+    };
+    latest(present).into_iter().map(warning).collect()
+}
+
 /// The warnings for a plan.
 pub(super) fn warnings(state: &State, after: &Access) -> Vec<String> {
     let rules = rules_after(state, after);

@@ -41,6 +41,8 @@ pub(crate) fn of_conditions(conditions: &BTreeSet<Condition>) -> BTreeSet<&'stat
     slips
 }
 
+/// A comma before the `=` belongs to an LDAP name, such as `CN=Shop Devs,OU=Groups`.
 fn contains_condition(value: &str) -> bool {
-    value.split_whitespace().skip(1).any(|word| word.contains('='))
+    let mut later_words = value.split_whitespace().skip(1);
+    later_words.any(|word| word.split_once('=').is_some_and(|(claim, _)| !claim.contains(',')))
 }

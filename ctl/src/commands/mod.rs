@@ -271,7 +271,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Error> {
 
 async fn dispatch(
     options: &Options,
-    session: Session,
+    mut session: Session,
     settings: &Settings,
     login: Option<&settings::Login>,
 ) -> Result<(), Error> {
@@ -303,6 +303,10 @@ async fn dispatch(
         Command::Lease(LeaseVerb::Usage) => locks::usage(session).await,
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
+        Command::Backup(verb @ BackupVerb::Restore { with_users: true, .. }) => {
+            identity::resets::warn_of_restore(&mut session).await?;
+            backup::run(session, verb).await
+        }
         Command::Backup(verb) => backup::run(session, verb).await,
         Command::Archive(verb) => archive::run(session, *verb).await,
         Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,

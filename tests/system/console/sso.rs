@@ -107,6 +107,20 @@ fn a_follower_adds_explains_and_removes_a_trust_rule() {
     browser.click(CONFIRM);
     browser.await_texts("#trust-rules .chip", &["groups=ops"]);
     assert_eq!(status_with(&scene, &token), 401);
+
+    let rule =
+        json!({ "issuer": "corp", "conditions": [{ "claim": "sub", "value": "web" }], "user": "shop" });
+    let added = scene.call("POST", "/v1/trust", &rule.to_string());
+    let id = added["rule"]["id"].as_str().unwrap();
+    scene.call("POST", &format!("/v1/trust/{id}/reset"), "{}");
+    browser.await_text("#trust-rules", "Reset ");
+    browser.pick(&format!("[aria-label='Actions for rule {id}']"), "Remove");
+    browser.await_text("dialog .banner", "This rule was reset");
+    browser.press(Key::Escape);
+    browser.await_none("dialog");
+    browser.route("#/access?tab=users");
+    browser.pick("[aria-label='Actions for shop']", "Delete");
+    browser.await_text("dialog .banner", "A trust rule of this user was reset");
 }
 
 #[test]

@@ -103,7 +103,12 @@ fn a_likely_slip_has_a_warning_with_its_line() {
         let warnings = read(text).warnings;
         assert!(matches!(&warnings[..], [only] if only.contains(expected)), "{text}: {warnings:?}");
     }
-    for text in [SHOP, &rule("groups=Shop Admins, groups=ops"), &rule("sub=repo:a*, sub=repo:ab")] {
+    for text in [
+        SHOP,
+        &rule("groups=Shop Admins, groups=ops"),
+        &rule("'groups=CN=Shop Admins,OU=Groups,DC=example'"),
+        &rule("sub=repo:a*, sub=repo:ab"),
+    ] {
         assert_eq!(read(text).warnings, [""; 0], "{text}");
     }
 }

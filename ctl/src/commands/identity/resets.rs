@@ -4,7 +4,7 @@ use vaylix_admin_proto::v1::{ClaimCondition, ListTrustRulesRequest, TrustRule};
 use vaylix_proto::Code;
 
 use crate::access::model::{Condition, Link, Object, Rule, StoredRule};
-use crate::access::resets::{Rules, losses};
+use crate::access::resets::{Rules, at_risk, losses};
 use crate::commands::Session;
 use crate::error::Error;
 use crate::output::print_status;
@@ -34,11 +34,20 @@ pub(super) fn warn_of_addition(earlier: &[TrustRule], added: &TrustRule) -> Resu
     warn(earlier, earlier.iter().chain([added]))
 }
 
+/// A restore of users replaces all rules.
+pub(in crate::commands) async fn warn_of_restore(session: &mut Session) -> Result<(), Error> {
+    print(&at_risk(&visible_rules(session).await?.into_iter().map(stored_rule).collect()))
+}
+
 fn warn<'a>(before: &[TrustRule], after: impl Iterator<Item = &'a TrustRule>) -> Result<(), Error> {
     let before: Rules = before.iter().cloned().map(stored_rule).collect();
     let after: Rules = after.cloned().map(stored_rule).collect();
-    for warning in losses(&before, &after) {
-        print_status(&format!("warning: {}", escaped(&warning)))?;
+    print(&losses(&before, &after))
+}
+
+fn print(warnings: &[String]) -> Result<(), Error> {
+    for warning in warnings {
+        print_status(&format!("warning: {}", escaped(warning)))?;
     }
     Ok(())
 }

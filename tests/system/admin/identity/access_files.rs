@@ -69,6 +69,9 @@ fn a_reset_outlasts_an_edit_and_a_restore_and_its_loss_has_a_warning() {
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
     assert!(!applied.failed(0, "removing a trust rule").contains("reset"));
 
+    let at_risk = "can lose the reset";
+    ctl::run(&server, "backup restore b --with-users --plan").fails(0, &[at_risk, "for user web"]);
+    assert!(!ctl::run(&server, "backup restore b --plan").failed(0, "").contains(at_risk));
     change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
 
