@@ -100,6 +100,7 @@ pub use users::Users;
 pub use users::administrator::is_limited_user;
 pub use users::backup::{AccessChanges, NameChanges};
 pub use users::credentials::{NewToken, TokenRequest, TokenView};
+pub use users::returning::returning_access;
 pub use users::views::{RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use vaylix_consensus::{
     Arrival, BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberReport,

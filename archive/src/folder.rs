@@ -164,6 +164,9 @@ pub struct RestoredFrom {
     /// Whether the operator has chosen an earlier state in that command. Release 0.17 does not record it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) goes_back: bool,
+    /// The id of a cluster without keys that the nodes had formed before that command. Release 0.18 drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_unused: Option<String>,
 }
 
 /// How a drill ended.

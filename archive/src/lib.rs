@@ -50,7 +50,7 @@ pub use error::Error;
 pub use fetch::Patience;
 pub use folder::{Archive, Drill, DrillOutcome, Folder, RestoredFrom};
 pub use inspection::Inspection;
-pub use location::{Location, parse_cluster};
+pub use location::{Location, parse_cluster, parse_cluster_option};
 pub use moment::{Clock, Moment};
 pub use origin::{LastWrite, NewCluster, RestoreRequest, origin_of_recovery, origin_on_disk};
 pub use recovery::RecoverySource;

@@ -13,7 +13,7 @@ use crate::folder::{Archive, Folder, Object, RestoredFrom};
 use crate::limits::{FOLLOWED_MAX, OUTLIVED_MS, REHEARSAL_MS_MAX};
 use crate::location::parse_cluster;
 use crate::moment::Moment;
-use crate::restore::{Restored, is_change};
+use crate::restore::{Depth, Restored, is_change};
 use crate::shown_time;
 
 /// The usual time from a write to its upload, at most.
@@ -65,6 +65,17 @@ impl Life {
     }
 }
 
+/// Removes the clusters without keys that a rebuild has replaced, and `unused`, unless that leaves none.
+fn without_unused(mut lives: Vec<Life>, unused: Option<ClusterId>) -> Vec<Life> {
+    let replaced =
+        lives.iter().filter_map(|life| parse_cluster(life.origin.as_ref()?.replaced_unused.as_ref()?).ok());
+    let unused: Vec<_> = replaced.chain(unused).collect();
+    if lives.iter().any(|life| !unused.contains(&life.cluster)) {
+        lives.retain(|life| !unused.contains(&life.cluster));
+    }
+    lives
+}
+
 /// Those that no other has superseded.
 fn candidates(lives: &[Life]) -> Vec<&Life> {
     let is_superseded =
@@ -100,6 +111,16 @@ impl Archive {
     /// # Errors
     /// [`Error::Unavailable`] without such a folder; that of the store.
     pub fn choose(&self, cluster: Option<ClusterId>, option: &str) -> Result<Folder> {
+        self.choose_except(cluster, option, None)
+    }
+
+    /// As [`choose`](Self::choose), for a caller that knows of a cluster which has never had a key.
+    pub(crate) fn choose_except(
+        &self,
+        cluster: Option<ClusterId>,
+        option: &str,
+        unused: Option<ClusterId>,
+    ) -> Result<Folder> {
         let location = &self.location;
         if let Some(folder) = cluster.map(|id| self.folder(id))
             && !folder.bases()?.is_empty()
@@ -107,6 +128,11 @@ impl Archive {
             return Ok(folder);
         }
         let folders = self.folders()?;
+        let is_named = |folder: &&Folder| cluster.is_some_and(|given| folder.cluster.is_named_by(given));
+        if let [only] = folders.iter().filter(is_named).collect::<Vec<_>>()[..] {
+            return Ok(only.clone());
+        }
+
         let ids = folders.iter().map(|folder| folder.cluster.to_string()).collect::<Vec<_>>().join(", ");
         let problem = match (cluster, &folders[..]) {
             (_, []) => format!(
@@ -118,7 +144,7 @@ impl Archive {
                 if let ([only], []) = (several, &baseless[..]) {
                     return Ok(only.clone());
                 }
-                let lives = several.iter().map(Folder::life).collect::<Result<Vec<_>>>()?;
+                let lives = without_unused(lives_of(several)?, unused);
                 let last =
                     candidates(&lives).into_iter().max_by_key(|life| life.last_ms).unwrap_or(&lives[0]);
                 match (present(&lives), later_than(last, &baseless)?) {
@@ -129,8 +155,9 @@ impl Archive {
                     (Some(cluster), None) => return Ok(self.folder(cluster)),
                     (None, None) => format!(
                         "{location} has several clusters: choose one of {ids} with {option}; {} was the \
-                         last to write, and `vaylix archive list` describes them",
-                        last.cluster
+                         last to write, and `vaylix archive list` describes them{}",
+                        last.cluster,
+                        missing_key(several)?.map(|error| format!(". Also, {error}")).unwrap_or_default()
                     ),
                 }
             }
@@ -170,7 +197,7 @@ impl Archive {
 
     /// The clusters of the family of `cluster`, that one included.
     pub(crate) fn family(&self, cluster: ClusterId) -> Result<Vec<Life>> {
-        let lives = self.folders()?.iter().map(Folder::life).collect::<Result<Vec<_>>>()?;
+        let lives = lives_of(&self.folders()?)?;
         let family = ancestor(&lives, cluster);
         Ok(lives.iter().filter(|life| ancestor(&lives, life.cluster) == family).cloned().collect())
     }
@@ -185,6 +212,22 @@ impl Archive {
         followed.truncate(FOLLOWED_MAX);
         Ok(followed)
     }
+}
+
+fn lives_of(folders: &[Folder]) -> Result<Vec<Life>> {
+    folders.iter().map(Folder::life).collect()
+}
+
+/// Without the key of a cluster's bases, its origin is unknown, and so is the order of the clusters.
+fn missing_key(folders: &[Folder]) -> Result<Option<Error>> {
+    for folder in folders {
+        if let Some(Err(error @ Error::UnknownKey { .. })) =
+            folder.bases()?.last().map(|base| folder.head(base))
+        {
+            return Ok(Some(error));
+        }
+    }
+    Ok(None)
 }
 
 /// One of these folders that has archived after `last`. A cluster that has lost its bases must not make an earlier
@@ -261,19 +304,31 @@ impl Folder {
     /// # Errors
     /// As [`restore`](Self::restore).
     pub fn restore_along_origins(&self, at: Option<Moment>, tracker: &ProgressTracker) -> Result<Restored> {
+        self.replay_along_origins(at, Depth::Full, tracker)
+    }
+
+    /// Chooses the cluster, the base and the last entry for a moment. The plan of a recovery makes a dry run of it.
+    pub(crate) fn replay_along_origins(
+        &self,
+        at: Option<Moment>,
+        depth: Depth,
+        tracker: &ProgressTracker,
+    ) -> Result<Restored> {
         let (folder, visited) = self.serving_at(at)?;
         if folder.cluster != self.cluster {
             tracing::info!(cluster = %folder.cluster, "the requested time is before a rebuild: reading the previous cluster");
         }
-        let restored = folder.restore(at, tracker)?;
+        let restored = folder.replay(at, depth, tracker)?;
         if let Some(at) = at
             && restored.ends_early
             && visited.len() > 1
         {
             // An earlier attempt to rebuild may have served at that time.
-            for other in self.archive.folders()?.iter().filter(|other| !visited.contains(&other.cluster)) {
-                let life = other.life()?;
-                if life.began_ms <= at.ms && life.last_ms > restored.time_ms {
+            for other in without_unused(lives_of(&self.archive.folders()?)?, None) {
+                if !visited.contains(&other.cluster)
+                    && other.began_ms <= at.ms
+                    && other.last_ms > restored.time_ms
+                {
                     return Err(Error::Unavailable(format!(
                         "cluster {} had stopped by {}, and cluster {} had started: select one of them with \
                          --cluster, or with the setting restore-cluster",
@@ -288,7 +343,7 @@ impl Folder {
     }
 
     /// The folder of the cluster that served at that moment, and the clusters from this one to that.
-    pub(crate) fn serving_at(&self, at: Option<Moment>) -> Result<(Self, Vec<ClusterId>)> {
+    fn serving_at(&self, at: Option<Moment>) -> Result<(Self, Vec<ClusterId>)> {
         let mut folder = self.clone();
         let mut visited = vec![self.cluster];
         while let Some(at) = at
@@ -342,6 +397,7 @@ mod tests {
             followed,
             is_recovery: false,
             goes_back: false,
+            replaced_unused: None,
         });
         let last_ms = last * MINUTE_MS;
         Life { cluster: id(number), origin, began_ms: began * MINUTE_MS, changed_ms: last_ms, last_ms }

@@ -77,6 +77,14 @@ pub fn parse_cluster(text: &str) -> Result<ClusterId, &'static str> {
         .ok_or("expected 32 hexadecimal digits, as shown by `vaylix archive list`")
 }
 
+/// Reads the id of a cluster, or the eight digits that messages show. See [`ClusterId::is_named_by`].
+///
+/// # Errors
+/// As [`parse_cluster`].
+pub fn parse_cluster_option(text: &str) -> Result<ClusterId, &'static str> {
+    if clean(text).len() == 8 { parse_cluster(&format!("{:0<32}", clean(text))) } else { parse_cluster(text) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use vaylix_consensus::recover::{ARCHIVE_SILENCE_MS, Request};
 use vaylix_consensus::{ClusterId, RaftContent, offline};
 use vaylix_engine::content::Content as _;
@@ -150,6 +150,7 @@ impl Folder {
             followed,
             is_recovery: false,
             goes_back: false,
+            replaced_unused: None,
         };
         Ok(Rebuild { restored, raised_later, origin })
     }
@@ -192,6 +193,7 @@ fn from_disk(cluster: ClusterId, restored: &offline::Restored) -> RestoredFrom {
         followed: Vec::new(),
         is_recovery: false,
         goes_back: false,
+        replaced_unused: None,
     }
 }
 
@@ -279,7 +281,20 @@ fn is_write(record: &Record) -> bool {
 
 /// What the cluster with this state was restored from.
 pub(crate) fn origin_of(state: &StateView) -> Option<RestoredFrom> {
-    rmp_serde::from_slice(state.origin()?).ok()
+    #[derive(Deserialize)]
+    struct Origin {
+        recovery: Request,
+    }
+
+    let bytes = state.origin()?;
+    let unused = rmp_serde::from_slice(bytes).ok().and_then(|Origin { recovery }| {
+        let archive = recovery.archive?;
+        archive.unused.or(archive.replaces_unused.then_some(recovery.old))
+    });
+    Some(RestoredFrom {
+        replaced_unused: unused.map(|id| id.to_string()),
+        ..rmp_serde::from_slice(bytes).ok()?
+    })
 }
 
 /// A missing directory is more likely a mistake in its name than a store that comes back.

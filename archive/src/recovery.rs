@@ -15,6 +15,7 @@ use crate::limits::UNDELETED_MARK_INTERVAL;
 use crate::lineage::Life;
 use crate::moment::{Clock, Moment};
 use crate::origin::{Rebuild, encode_with_request, require_present};
+use crate::restore::Depth;
 use crate::shown_time;
 use crate::survey::{Range, Survey};
 
@@ -30,7 +31,7 @@ pub struct RecoverySource {
 }
 
 impl RecoverySource {
-    /// What a restore would get. Reads no base.
+    /// What a restore would get. Reads only the heads of bases.
     ///
     /// # Errors
     /// If the cluster is ambiguous, the time cannot be restored, or the archive cannot be read.
@@ -40,23 +41,28 @@ impl RecoverySource {
         let folder = self.choose(wanted)?;
         let at = wanted.at_ms.map(|ms| Moment { ms, clock: wanted.choice.clock });
 
-        let (serving, _) = folder.serving_at(at)?;
+        let serving = match folder.replay_along_origins(at, Depth::DryRun, &ProgressTracker::default()) {
+            Err(Error::Broken { problem, reached_ms }) => {
+                return Err(Error::Unavailable(format!("{problem}; {}", advice_before(reached_ms))));
+            }
+            found => archive.folder(found?.cluster),
+        };
+
+        // A dry run skips most of the log, in which listings and drills may have found damage.
         let Survey { restorable, problems, .. } = serving.survey()?;
         let first_problem = || problems.first().cloned().unwrap_or_else(|| serving.without_base());
         let newest_ms = restorable.last().ok_or_else(first_problem)?.to_ms;
         let end = folder.end()?.ok_or_else(first_problem)?;
-        if at.is_none()
-            && newest_ms < end.time_ms
-            && let Some(problem) = problems.last()
-        {
-            return Err(Error::Unavailable(format!(
-                "{problem}; to restore the state before that, add --at {}",
-                shown_time(newest_ms)
-            )));
-        }
         // The ranges have the time of the log.
-        if let Some(at) = at.filter(|at| at.clock != Some(Clock::Wall) && at.ms < newest_ms) {
-            require_restorable(&restorable, at.ms)?;
+        if at.is_none_or(|at| at.clock != Some(Clock::Wall)) {
+            let wanted_ms = at.map_or(u64::MAX, |at| at.ms);
+            if wanted_ms <= newest_ms {
+                require_restorable(&restorable, wanted_ms)?;
+            } else if let Some(problem) = problems.last()
+                && serving.end()?.is_some_and(|end| newest_ms < end.time_ms)
+            {
+                return Err(Error::Unavailable(format!("{problem}; {}", advice_before(newest_ms))));
+            }
         }
 
         let mut warnings: Vec<_> = problems.iter().take(PROBLEMS_MAX).map(Error::to_string).collect();
@@ -115,6 +121,7 @@ impl RecoverySource {
         Ok(Archived {
             location: archive.location.to_string(),
             cluster: folder.cluster,
+            serving: Some(serving.cluster),
             end: end.last.into(),
             uploaded_ms: life.last_ms,
             newest_ms,
@@ -131,7 +138,7 @@ impl RecoverySource {
         let archive = &self.archive;
         let surveyed = if wanted.choice.cluster.is_none() { wanted.surveyed } else { None };
         let Some(folder) = surveyed.map(|cluster| archive.folder(cluster)) else {
-            return archive.choose(wanted.choice.cluster, "--cluster");
+            return archive.choose_except(wanted.choice.cluster, "--cluster", wanted.unused);
         };
         if folder.bases()?.is_empty() {
             return archive.choose(None, "--cluster");
@@ -223,6 +230,10 @@ impl Folder {
         let heads = self.heads(&bases)?.into_iter().flatten().chain(in_log);
         Ok(heads.max_by_key(|head| head.last.index))
     }
+}
+
+fn advice_before(time_ms: u64) -> String {
+    format!("to restore the state before that, add --at {}", shown_time(time_ms))
 }
 
 fn require_restorable(ranges: &[Range], time_ms: u64) -> Result<()> {

@@ -21,6 +21,18 @@ use crate::limits::{LOG_ENTRIES_MAX, OBJECT_BYTES_MAX};
 use crate::moment::{Clock, Moment, Setback};
 use crate::shown_time;
 
+/// A dry run reads at most about this many log objects.
+const DRY_RUN_OBJECTS_MAX: usize = 32;
+
+/// How much of a restore is done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    Full,
+    /// Makes the same choices, but reads only the head of the base and the log objects near the wanted time. Whatever
+    /// fails here fails in a full restore too. The resulting state is empty.
+    DryRun,
+}
+
 /// A restored state.
 pub struct Restored {
     /// The cluster that had the state.
@@ -56,9 +68,18 @@ impl Folder {
     /// [`Error::Unavailable`] or [`Error::Broken`] with the times that can be restored; what is wrong with
     /// the newest base, if no base can be read; that of the store.
     pub fn restore(&self, at: Option<Moment>, tracker: &ProgressTracker) -> Result<Restored> {
+        self.replay(at, Depth::Full, tracker)
+    }
+
+    pub(crate) fn replay(
+        &self,
+        at: Option<Moment>,
+        depth: Depth,
+        tracker: &ProgressTracker,
+    ) -> Result<Restored> {
         let bases = self.bases()?;
         let newest = bases.last().ok_or_else(|| self.without_base())?;
-        let mut target = Target { at, setbacks: Vec::new(), mark: self.last_mark()? };
+        let mut target = Target { at, depth, setbacks: Vec::new(), mark: self.last_mark()? };
         let mut times: Vec<u64> = bases.iter().map(|base| base.time_ms).collect();
         if let Some(at) = at {
             let heads = self.heads(&bases)?;
@@ -92,6 +113,11 @@ impl Folder {
                     None => return Err(Error::Unavailable(problem)),
                     Some(_) => tracing::warn!("{problem}"),
                 }
+            }
+            if depth == Depth::DryRun {
+                let last = bases.iter().zip(&times).rfind(|(_, ms)| at.is_none_or(|at| **ms <= at.ms));
+                let next = bases.iter().find(|next| last.is_some_and(|(last, _)| next.number > last.number));
+                replay.skip_ahead(next.map_or(u64::MAX, |next| next.number))?;
             }
             // An older base would need the same log objects.
             let ended = replay.run(newest.number);
@@ -148,7 +174,7 @@ impl Folder {
             is_whole && !head.meta.is_repair && head.meta.chain.after <= base.number
         };
         let first = older.last().filter(is_connected).unwrap_or(newest);
-        let target = Target { at: None, setbacks: Vec::new(), mark: self.last_mark()? };
+        let target = Target { at: None, depth: Depth::Full, setbacks: Vec::new(), mark: self.last_mark()? };
         let mut replay = Replay::begin(self, first, &target, tracker)?;
         replay.passes = Some((newest, head));
         let ended = replay.compare_passed_base().and_then(|()| replay.run(newest.number));
@@ -188,6 +214,7 @@ impl Folder {
 /// Where a replay is to end.
 struct Target {
     at: Option<Moment>,
+    depth: Depth,
     /// The times that the wall clock went back to before `at`.
     setbacks: Vec<Setback>,
     /// The last idle mark. It is read before the log is listed, so the log has its entry.
@@ -255,11 +282,14 @@ impl<'a> Replay<'a> {
         target: &'a Target,
         tracker: &'a ProgressTracker,
     ) -> Result<Self> {
-        let (view, head) = folder.load_base(
-            base,
-            &mut Progress::bytes("loading the base snapshot", base.size_bytes).on(tracker),
-        )?;
-        let index = view.applied().map_or(0, Sequence::get);
+        let (view, head) = match target.depth {
+            Depth::Full => {
+                let mut progress = Progress::bytes("loading the base snapshot", base.size_bytes).on(tracker);
+                folder.load_base(base, &mut progress)?
+            }
+            Depth::DryRun => (StateView::default(), folder.head(base)?),
+        };
+        let index = view.applied().map_or(head.last.index, Sequence::get);
         let state = State::from_root(view);
         state.reader().history().set_bytes_max(0);
         let offset_ms = head.meta.clock_offset_ms;
@@ -283,6 +313,32 @@ impl<'a> Replay<'a> {
             has_diverged: false,
             digests: 1,
         })
+    }
+
+    /// Moves a dry run close to the first log object that is unreadable or after the target, at most to the entry `last`.
+    fn skip_ahead(&mut self, last: u64) -> Result<()> {
+        let mut objects = Vec::new();
+        self.folder.list(LOG, self.index + 1, |page| {
+            let is_end = page.last().is_some_and(|object| object.number > last);
+            objects.extend(page.into_iter().filter(|object| object.number <= last));
+            Ok(if is_end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+
+        let mut rest = &objects[..];
+        while rest.len() > DRY_RUN_OBJECTS_MAX {
+            let (first_half, second_half) = rest.split_at(rest.len() / 2);
+            let head = self.folder.heads(&second_half[..1])?.into_iter().flatten().next();
+            let time_ms = head.map(|head| self.target.read(head.time_ms, head.meta.clock_offset_ms));
+            rest = first_half;
+            if let Some(time_ms) = time_ms.filter(|time_ms| self.target.at.is_none_or(|at| *time_ms <= at.ms))
+            {
+                rest = second_half;
+                self.index = second_half[0].number - 1;
+                self.changed_ms = time_ms;
+                self.dispute = None;
+            }
+        }
+        Ok(())
     }
 
     /// Applies the log until the time is reached or the log ends, which must not be before the entry `newest_base`,
@@ -340,14 +396,24 @@ impl<'a> Replay<'a> {
                 self.apply_record(object, record, head.meta.clock_offset_ms)?;
             }
         }
-        if head.last.index != self.index || head.meta.digest.is_empty() {
-            return Ok(ControlFlow::Continue(()));
+        if self.target.depth == Depth::Full {
+            if head.last.index != self.index || head.meta.digest.is_empty() {
+                return Ok(ControlFlow::Continue(()));
+            }
+            self.compare(object, &head)?;
         }
-        self.compare(object, &head)?;
         Ok(if self.reached.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
     fn apply_record(&mut self, object: &Object, record: &Record, offset_ms: i64) -> Result<()> {
+        if self.target.depth == Depth::DryRun {
+            if is_change(record) {
+                self.meet_change(record, offset_ms);
+            }
+            self.index = record.id.index;
+            return Ok(());
+        }
+
         let at = self.state.applied().map_or(Sequence::FIRST, Sequence::next);
         let batch = RaftContent.batch(record);
         match batch.map_err(|error| {

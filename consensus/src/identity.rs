@@ -63,6 +63,12 @@ impl ClusterId {
         self.to_string()[..8].to_owned()
     }
 
+    /// Whether an operator means this cluster: `given` is its id, or its [short](Self::short) form padded with zeros.
+    #[must_use]
+    pub fn is_named_by(self, given: Self) -> bool {
+        self == given || self.0[..4] == given.0[..4] && given.0[4..] == [0; 12]
+    }
+
     /// An id read from a file or a peer.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {

@@ -1,5 +1,7 @@
 //! The wall clock of the leader differs from the time of the log.
 
+use vaylix_consensus::recover::{ArchiveChoice, Wanted};
+
 use super::*;
 use crate::folder::Meta;
 use crate::moment::Setback;
@@ -24,6 +26,11 @@ fn keys_at(node: &Running<'_>, ms: u64) -> [Option<usize>; 3] {
     [None, Some(Clock::Wall), Some(Clock::Log)].map(|clock| {
         let restored = node.folder.restore(Some(Moment { ms, clock }), &ProgressTracker::default());
         assert!(restored.as_ref().err().is_none_or(|error| error.to_string().contains("restore-clock")));
+
+        let choice = ArchiveChoice { clock, ..ArchiveChoice::default() };
+        let wanted = Wanted { choice, at_ms: Some(ms), surveyed: None, unused: None };
+        let planned = RecoverySource { archive: node.folder.archive.clone(), own: None }.describe(&wanted);
+        assert_eq!(planned.err(), restored.as_ref().err().cloned(), "the plan of a recovery agrees");
         restored.ok().map(|restored| restored.state.len())
     })
 }

@@ -1,27 +1,192 @@
 //! The archive as the source of `vaylix recover`.
 
+use std::collections::BTreeSet;
+
 use vaylix_consensus::ClusterId;
 use vaylix_consensus::recover::{ArchiveChoice, Archived, FromArchive, Wanted};
 
 use super::*;
 
 fn describe(site: &Site, own: Option<Archive>, at_ms: Option<u64>) -> Result<Archived> {
-    let wanted = Wanted { choice: ArchiveChoice::default(), at_ms, surveyed: None };
+    let wanted = Wanted { choice: ArchiveChoice::default(), at_ms, surveyed: None, unused: None };
     RecoverySource { archive: site.archive(&[1]), own }.describe(&wanted)
 }
 
-/// Restores the newest state with the pins of a plan that has seen `archived`.
-fn restore(site: &Site, archived: &Archived, must_be_silent: bool) -> Result<StateView> {
-    let from = FromArchive {
+/// The pins of a plan that has seen `archived`.
+fn pins(archived: &Archived) -> FromArchive {
+    FromArchive {
         location: archived.location.clone(),
         cluster: archived.cluster,
         last_index: archived.end.index,
         clock: None,
-        silent_since_ms: must_be_silent.then_some(archived.uploaded_ms),
+        silent_since_ms: None,
         replaces_unused: false,
-    };
+        unused: None,
+    }
+}
+
+/// Restores the newest state.
+fn restore(site: &Site, archived: &Archived, must_be_silent: bool) -> Result<StateView> {
+    let from =
+        FromArchive { silent_since_ms: must_be_silent.then_some(archived.uploaded_ms), ..pins(archived) };
     let source = RecoverySource { archive: site.archive(&[1]), own: None };
     Ok(source.restore(&from, None, &ProgressTracker::default())?.state)
+}
+
+/// Plans and restores each time of `cluster` with these keys, and checks that both refuse it, or that the restore has
+/// the cluster and the last write that the plan has promised. `writes` has the cluster and the time of each write.
+/// Returns how the outcome changes with the time: the cluster that served, or the kind of the refusal.
+fn compare(
+    site: &Site,
+    keys: &[u8],
+    cluster: ClusterId,
+    writes: &[(ClusterId, u64)],
+) -> Vec<Result<ClusterId, String>> {
+    let source = RecoverySource { archive: site.archive(keys), own: None };
+    // The outcome changes only at a write, at a base, or at the beginning or end of a cluster.
+    let mut edges: Vec<_> = writes.iter().map(|(_, time_ms)| *time_ms).collect();
+    for folder in site.archive(&[1, 2, 3]).folders().unwrap() {
+        let life = folder.life().unwrap();
+        edges.extend(folder.bases().unwrap().iter().map(|base| base.time_ms));
+        edges.extend(life.origin.and_then(|origin| origin.rebuilt_ms).into_iter().chain([life.last_ms]));
+    }
+    let times: BTreeSet<_> = edges.into_iter().flat_map(|edge| [edge - 1, edge, edge + 1]).collect();
+
+    let mut outcomes = Vec::new();
+    for at_ms in times.into_iter().map(Some).chain([None]) {
+        let choice = ArchiveChoice { cluster: Some(cluster), ..ArchiveChoice::default() };
+        let planned = source.describe(&Wanted { choice, at_ms, surveyed: None, unused: None });
+        let restored =
+            source.archive.folder(cluster).restore_along_origins(at(at_ms), &ProgressTracker::default());
+        outcomes.push(match (planned, restored) {
+            (Ok(plan), Ok(restored)) => {
+                assert_eq!(plan.serving, Some(restored.cluster), "{at_ms:?}");
+                let promised_ms = plan.newest_ms.min(at_ms.unwrap_or(u64::MAX));
+                let own = writes.iter().filter(|(cluster, _)| *cluster == restored.cluster);
+                for (_, time_ms) in own {
+                    let is_restored = restored
+                        .state
+                        .iter()
+                        .any(|entry| entry.key_bytes() == key_of(writes, *time_ms).as_bytes());
+                    assert_eq!(is_restored, *time_ms <= promised_ms, "the write of {time_ms} at {at_ms:?}");
+                }
+                let rebuilt = source.restore(&pins(&plan), at_ms, &ProgressTracker::default()).unwrap();
+                assert_eq!(rebuilt.state.digest(), restored.state.digest());
+                Ok(restored.cluster)
+            }
+            (Err(refusal), Err(_)) => Err(kind_of(&refusal.to_string())),
+            (Ok(_), Err(error)) => panic!("the plan promises {at_ms:?}, but {error}"),
+            (Err(refusal), Ok(_)) => panic!("{at_ms:?} can be restored, but {refusal}"),
+        });
+    }
+    outcomes.dedup();
+    outcomes
+}
+
+fn kind_of(refusal: &str) -> String {
+    let kinds = ["add that key", "had started", "before the oldest base"];
+    kinds.into_iter().find(|kind| refusal.contains(kind)).expect(refusal).to_owned()
+}
+
+/// Each write sets the key with its number.
+fn key_of(writes: &[(ClusterId, u64)], time_ms: u64) -> String {
+    writes.iter().position(|(_, written_ms)| *written_ms == time_ms).unwrap().to_string()
+}
+
+fn write(node: &Running<'_>, count: usize, writes: &mut Vec<(ClusterId, u64)>) {
+    for _ in 0..count {
+        writes.push((node.folder.cluster, node.step(&writes.len().to_string()).time_ms()));
+    }
+}
+
+/// Stops the node, and forms the next cluster from this time of `cluster`.
+fn recover<'a>(node: Running<'a>, name: &str, cluster: ClusterId, at_ms: Option<u64>) -> Running<'a> {
+    let site = node.site;
+    node.stop();
+    let rebuild = site.archive(&[1]).folder(cluster).rebuild(at(at_ms), &ProgressTracker::default()).unwrap();
+    let mut state = rebuild.restored.state;
+    state.set_origin(rmp_serde::to_vec_named(&rebuild.origin).unwrap().into());
+    origins::rebuild(site, name, state)
+}
+
+#[test]
+fn the_plan_and_the_restore_agree_on_every_time_of_several_recoveries() {
+    let site = Site::new();
+    let mut writes = Vec::new();
+    let node = site.start("first");
+    write(&node, 3, &mut writes);
+    let first = node.folder.cluster;
+    let node = recover(node, "back", first, Some(writes[0].1));
+    write(&node, 2, &mut writes);
+    let back = node.folder.cluster;
+    let node = recover(node, "undone", first, None);
+    write(&node, 2, &mut writes);
+    let undone = node.folder.cluster;
+    let node = recover(node, "last", undone, Some(writes[5].1));
+    write(&node, 2, &mut writes);
+    let last = node.folder.cluster;
+    node.stop();
+
+    let between = Err("had started".to_owned());
+    for (cluster, expected) in [
+        (first, vec![Ok(first)]),
+        (back, vec![Ok(first), Ok(back)]),
+        (undone, vec![Ok(first), between.clone(), Ok(undone)]),
+        (last, vec![Ok(first), between, Ok(undone), Ok(last)]),
+    ] {
+        let mut outcomes = compare(&site, &[1], cluster, &writes);
+        // No cluster serves between a restore and the first base.
+        outcomes.retain(|outcome| *outcome != Err("before the oldest base".to_owned()));
+        assert_eq!(outcomes, expected);
+    }
+}
+
+#[test]
+fn the_plan_and_the_restore_agree_on_every_time_without_one_of_three_keys() {
+    let site = Site::new();
+    let mut writes = Vec::new();
+    let node = site.start("a");
+    // More objects than a dry run reads.
+    write(&node, 36, &mut writes);
+    let node = with_new_base(node, &[2, 1], None);
+    write(&node, 2, &mut writes);
+    let node = with_new_base(node, &[3, 2, 1], None);
+    write(&node, 2, &mut writes);
+    let cluster = node.folder.cluster;
+    node.stop();
+
+    let lacks_key = Err("add that key".to_owned());
+    for (keys, expected) in [
+        ([1, 2], vec![Ok(cluster), lacks_key.clone()]),
+        ([1, 3], vec![Ok(cluster), lacks_key.clone(), Ok(cluster)]),
+        ([2, 3], vec![lacks_key, Ok(cluster)]),
+    ] {
+        // The first outcome is that of the time before the first base.
+        assert_eq!(compare(&site, &keys, cluster, &writes)[1..], expected, "{keys:?}");
+    }
+}
+
+#[test]
+fn the_nodes_own_empty_cluster_is_no_choice_and_eight_digits_name_a_cluster() {
+    let site = Site::new();
+    let [lost, empty] = ["lost", "empty"].map(|name| site.start(name).folder.cluster);
+    let describe = |keys, cluster: Option<String>, unused| {
+        let cluster = cluster.map(|text| parse_cluster_option(&text).unwrap());
+        let wanted = Wanted {
+            choice: ArchiveChoice { cluster, ..ArchiveChoice::default() },
+            at_ms: None,
+            surveyed: None,
+            unused,
+        };
+        RecoverySource { archive: site.archive(keys), own: None }
+            .describe(&wanted)
+            .map(|archived| archived.cluster)
+    };
+
+    assert_eq!(describe(&[1], None, Some(empty)), Ok(lost));
+    assert_eq!(describe(&[1], Some(lost.short()), None), Ok(lost));
+    assert!(!describe(&[1], None, None).unwrap_err().to_string().contains("key"));
+    assert!(describe(&[2], None, None).unwrap_err().to_string().contains("add that key"));
 }
 
 #[test]
@@ -56,6 +221,7 @@ fn a_copy_of_the_own_archive_counts_as_the_own_one() {
         choice: ArchiveChoice::default(),
         at_ms: None,
         surveyed: Some(ClusterId::from_bytes([7; 16])),
+        unused: None,
     };
     let beside = |own: &str| {
         let source =
@@ -115,8 +281,12 @@ fn an_earlier_cluster_lacks_the_writes_of_its_successor() {
     let new = second.folder.cluster;
 
     let describe = |cluster, surveyed| {
-        let wanted =
-            Wanted { choice: ArchiveChoice { cluster, ..ArchiveChoice::default() }, at_ms: None, surveyed };
+        let wanted = Wanted {
+            choice: ArchiveChoice { cluster, ..ArchiveChoice::default() },
+            at_ms: None,
+            surveyed,
+            unused: None,
+        };
         RecoverySource { archive: site.archive(&[1]), own: None }.describe(&wanted)
     };
     let earlier = describe(Some(old), Some(new)).unwrap();

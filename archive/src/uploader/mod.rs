@@ -535,7 +535,7 @@ impl Uploader {
             self.base().filter(|base| base.last.index == last.index || base.time_ms <= time_ms + FUTURE_MS);
         let time_ms = time_ms.max(before.map_or(0, |base| base.time_ms + 1));
         // A cluster that 0.12 has rebuilt has its origin in its bases only.
-        let origin = self.base().and_then(|base| base.meta.origin.clone()).or_else(|| origin_of(&state));
+        let origin = origin_of(&state).or_else(|| self.base().and_then(|base| base.meta.origin.clone()));
         if let (None, Some(origin)) = (self.base(), &origin)
             && let Some(missed) = missed_writes(&self.folder.archive, origin)?
         {

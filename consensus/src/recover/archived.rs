@@ -14,8 +14,11 @@ use crate::identity::ClusterId;
 /// A cluster that has archived within this time may still be running. An idle one leaves a mark each minute.
 pub const ARCHIVE_SILENCE_MS: u64 = 120_000;
 
-/// Reads archives with the settings of the server. Both methods block, and give up on a store that stays down.
+/// Reads archives with the settings of the server. All methods block, and give up on a store that stays down.
 pub trait ArchiveReader: Send + Sync {
+    /// See [`Report::archive_keys`](super::Report::archive_keys). Empty if they cannot be read.
+    fn key_ids(&self) -> Vec<String>;
+
     /// What a restore would get.
     ///
     /// # Errors
@@ -64,6 +67,9 @@ pub struct Wanted {
     pub at_ms: Option<u64>,
     /// The cluster of the nodes that have data.
     pub surveyed: Option<ClusterId>,
+    /// The cluster of the nodes, if it has never had a key.
+    #[serde(default)]
+    pub unused: Option<ClusterId>,
 }
 
 /// What an archive can restore. Times are in ms since 1970.
@@ -73,7 +79,10 @@ pub struct Archived {
     pub location: String,
     /// The chosen cluster.
     pub cluster: ClusterId,
-    /// Its last entry.
+    /// The cluster that served at the wanted time: that one, or one that it descends from. Release 0.18 does not send it.
+    #[serde(default)]
+    pub serving: Option<ClusterId>,
+    /// The last entry of the chosen cluster.
     pub end: Position,
     /// When it last uploaded anything.
     pub uploaded_ms: u64,
@@ -107,12 +116,15 @@ pub struct FromArchive {
     pub silent_since_ms: Option<u64>,
     /// Whether the nodes have a working cluster that has never had a key.
     pub replaces_unused: bool,
+    /// See [`Wanted::unused`]. That cluster need not be working. Release 0.18 does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused: Option<ClusterId>,
 }
 
 impl FromArchive {
     pub(super) fn matches(&self, choice: &ArchiveChoice) -> bool {
         choice.location.as_ref().is_none_or(|location| *location == self.location)
-            && choice.cluster.is_none_or(|cluster| cluster == self.cluster)
+            && choice.cluster.is_none_or(|cluster| self.cluster.is_named_by(cluster))
             && choice.clock == self.clock
     }
 }

@@ -38,6 +38,18 @@ pub(super) async fn check_members(caller: &Caller, request: &Request) -> Result<
     Ok(())
 }
 
+/// Tells the participants that the source has deleted the request. They would learn that from its next report, but the
+/// cause of the failure, such as a full disk, may also keep the source from starting.
+pub(super) async fn release_participants(caller: &Caller, request: &Request, cause: &str) {
+    let others = request.participants.iter().map(|one| &one.seed).filter(|seed| **seed != request.source);
+    let calls = others.map(async |seed| {
+        if let Err(error) = caller.release(seed, request, cause).await {
+            tracing::warn!(name = seed.name, %error, "recovery: that node may wait until this one has started");
+        }
+    });
+    join_all(calls).await;
+}
+
 /// Ends the old cluster. A reservation ends with its process, so each participant must store the request before the
 /// new cluster acknowledges a write. `to_ask` has the participants, and the other members that may have returned.
 ///
@@ -170,7 +182,7 @@ fn sign_of_going_on(report: &Report, request: &Request) -> Option<String> {
 mod tests {
     use super::*;
     use crate::identity::ClusterId;
-    use crate::recover::{LockNames, Position};
+    use crate::recover::Position;
 
     #[test]
     fn a_leader_later_entries_or_another_recovery_each_show_that_the_old_cluster_has_gone_on() {
@@ -180,21 +192,8 @@ mod tests {
             old,
             new,
             replaces: vec![old],
-            source: Seed { name: "n1".into(), address: "n1:9173".into() },
-            folder: None,
-            at_ms: None,
-            last_index: 7,
             newest_log_end: end(7),
-            participants: Vec::new(),
-            members: Vec::new(),
-            revision: 0,
-            time_ms: 0,
-            operator: String::new(),
-            has_diverged: false,
-            may_join: false,
-            archive: None,
-            keeps_held: false,
-            lost_locks: LockNames::default(),
+            ..Request::blank(Seed { name: "n1".into(), address: "n1:9173".into() })
         };
         let idle = || Report { cluster: Some(old), log_end: end(7), ..Report::default() };
         let sign = |report| sign_of_going_on(&report, &request);

@@ -36,8 +36,8 @@ impl StoppedNode {
     /// A node that has never started. A server that starts meanwhile ignores its request.
     #[must_use]
     pub fn without_files(name: &str) -> Self {
-        let held = Some(Held::default());
-        let report = Report { name: name.to_owned(), is_local: true, held, ..Report::default() };
+        let report =
+            Report { name: name.to_owned(), is_local: true, version: Report::VERSION, ..Report::default() };
         Self { files: None, kek: None, report }
     }
 
@@ -50,14 +50,11 @@ impl StoppedNode {
         let identity = unless_damaged(HardState::identity(&dir, &keyring))?.flatten();
         let (found, membership) = read_through(&dir, &keyring)?;
         let mut report = Report {
-            name: name.to_owned(),
             node: identity.map_or(0, |identity| identity.node.get()),
             cluster: identity.and_then(|identity| identity.cluster.known()),
             members: listed(&membership),
             log_end: pitr::stored_end(&dir, &keyring)?.map(Position::from),
-            is_local: true,
-            held: Some(Held::default()),
-            ..Report::default()
+            ..Self::without_files(name).report
         };
         inspect_directory(&mut report, &dir)?;
 

@@ -1,4 +1,5 @@
-//! Finds the [locks and the maintenance mode](StateView::held) that a recovery keeps when it goes back in time.
+//! Finds the [locks and the maintenance mode](StateView::held) that a recovery keeps when it goes back in time, and the
+//! access rules that it compares.
 //!
 //! They come from the end of the longest log, after all nodes are reserved. The applied state is not enough: a lost
 //! leader may have granted a lock in an entry that the survivors have only stored.
@@ -15,54 +16,25 @@ use vaylix_engine::state::{MAINTENANCE_RECORD, State, StateView};
 use vaylix_engine::wal::Wal;
 use vaylix_engine::{DataDir, Keyring, StorageError};
 use vaylix_proto::Code;
-use vaylix_settings::escape;
 
-use super::{Caller, Request};
+use super::{Caller, Names, Request};
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::raft::offline::RaftContent;
 
-/// How many locks a message names, and how much of each name.
+/// How many locks a plan names.
 const NAMES_MAX: usize = 5;
-const NAME_BYTES_MAX: usize = 80;
+
+/// The prefix of the system records with the access rules.
+const ACCESS_RECORDS: &str = "access/";
 
 /// The most bytes of an image in one response.
 const PART_BYTES_MAX: usize = 4 << 20;
-
-/// Some locks, as an operator sees them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockNames {
-    /// The number of the locks.
-    pub count: usize,
-    /// The names of the first few, escaped and shortened.
-    pub first: Vec<String>,
-}
-
-impl LockNames {
-    pub(super) fn of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Self {
-        let mut names = Self::default();
-        for key in keys {
-            names.count += 1;
-            if names.first.len() < NAMES_MAX {
-                names.first.push(match key.split_at_checked(NAME_BYTES_MAX) {
-                    Some((start, [_, ..])) => format!("{}...", escape(start)),
-                    _ => escape(key),
-                });
-            }
-        }
-        names.first.sort();
-        names
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-}
 
 /// What a node would keep.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     /// The locks that have a holder.
-    pub locks: LockNames,
+    pub locks: Names,
     /// The time of the last change that the node has applied, in ms since 1970.
     pub time_ms: u64,
     /// The longest TTL of their leases, in milliseconds.
@@ -79,7 +51,7 @@ impl Held {
         Self {
             time_ms: state.time_ms(),
             ttl_ms_max: leases.map(|(_, lease)| lease.ttl_ms).max().unwrap_or(0),
-            locks: LockNames::of(holders.map(vaylix_engine::state::Entry::key_bytes)),
+            locks: Names::of(holders.map(vaylix_engine::state::Entry::key_bytes), NAMES_MAX),
             maintenance: state
                 .system_get(MAINTENANCE_RECORD)
                 .map(|record| record.to_vec())
@@ -88,10 +60,14 @@ impl Held {
     }
 }
 
+fn of_state(state: &StateView) -> StateView {
+    state.held().with_records_of(state, ACCESS_RECORDS)
+}
+
 /// The image of what a reserved node holds. Blocks.
 pub(crate) fn image(applied: StateView, wal: &Wal) -> Result<Bytes, StorageError> {
     let mut image = Vec::new();
-    let encoded = apply_rest(applied, wal)?.held().encode(&mut image);
+    let encoded = of_state(&apply_rest(applied, wal)?).encode(&mut image);
     encoded.map_err(|error| StorageError::new(Code::InvalidStorageOperation, error.to_string()))?;
     Ok(image.into())
 }
@@ -164,7 +140,7 @@ pub(super) fn of_files(
 ) -> Result<Option<StateView>, StorageError> {
     let up_to = |index| {
         pitr::rebuild(dir, keyring, &RaftContent, RecoveryTarget::Sequence(index))
-            .map(|found| found.root.held())
+            .map(|found| of_state(&found.root))
     };
     let Some(end) = pitr::stored_end(dir, keyring)? else { return Ok(None) };
 

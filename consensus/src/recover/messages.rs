@@ -6,7 +6,7 @@ use vaylix_engine::layout::{DAMAGED_DIR, KeptFolder};
 use vaylix_engine::pitr::RecoveryTarget;
 use vaylix_engine::state::StateView;
 
-use super::{FromArchive, Held, LockNames, Wanted};
+use super::{Findings, FromArchive, Held, Names, Wanted};
 use crate::config::Seed;
 use crate::identity::ClusterId;
 use crate::raft::{Awaited, Member};
@@ -64,9 +64,15 @@ pub struct Request {
     /// Whether the new cluster gets the locks and the maintenance mode that the old one has at its end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_held: bool,
+    /// Whether it leaves out those locks, so that all keys are as they were. Release 0.18 ignores and drops this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restores_leased: bool,
     /// In the state of the new cluster, the locks that it could not keep.
-    #[serde(default, skip_serializing_if = "LockNames::is_empty")]
-    pub lost_locks: LockNames,
+    #[serde(default, skip_serializing_if = "Names::is_empty")]
+    pub lost_locks: Names,
+    /// In the state of the new cluster, if the source had the old one's end. Release 0.18 drops this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Findings>,
 }
 
 /// A running node whose files a request replaces.
@@ -81,6 +87,32 @@ pub struct Participant {
 }
 
 impl Request {
+    /// A request that names nothing but its source.
+    pub(crate) fn blank(source: Seed) -> Self {
+        Self {
+            old: ClusterId::NONE,
+            new: ClusterId::NONE,
+            replaces: Vec::new(),
+            source,
+            folder: None,
+            at_ms: None,
+            last_index: 0,
+            newest_log_end: None,
+            participants: Vec::new(),
+            members: Vec::new(),
+            revision: 0,
+            time_ms: 0,
+            operator: String::new(),
+            has_diverged: false,
+            may_join: false,
+            archive: None,
+            keeps_held: false,
+            restores_leased: false,
+            lost_locks: Names::default(),
+            findings: None,
+        }
+    }
+
     /// Whether the operator has chosen an earlier state, and so discards later writes on purpose.
     #[must_use]
     pub fn goes_back(&self) -> bool {
@@ -115,7 +147,9 @@ impl Request {
         self.at_ms.map_or(RecoveryTarget::Sequence(self.last_index), RecoveryTarget::TimestampMs)
     }
 
-    pub(crate) fn has_participant(&self, name: &str) -> bool {
+    /// Whether the node with this name gives up its files as a running node.
+    #[must_use]
+    pub fn has_participant(&self, name: &str) -> bool {
         self.participants.iter().any(|participant| participant.seed.name == name)
     }
 
@@ -131,24 +165,9 @@ impl Request {
         let log_end = Some(Position { term: u64::MAX, leader: u64::MAX, index: u64::MAX });
         let called = Participant { seed: local.clone(), node: probe, log_end };
         Self {
-            old: ClusterId::NONE,
-            new: ClusterId::NONE,
-            replaces: Vec::new(),
-            source: source.seed.clone(),
-            folder: None,
-            at_ms: None,
-            last_index: 0,
-            newest_log_end: None,
             participants: vec![called, Participant { log_end, ..source.clone() }],
-            members: Vec::new(),
-            revision: 0,
-            time_ms: 0,
             operator: "a check of the addresses".to_owned(),
-            has_diverged: false,
-            may_join: false,
-            archive: None,
-            keeps_held: false,
-            lost_locks: LockNames::default(),
+            ..Self::blank(source.seed.clone())
         }
     }
 
@@ -187,7 +206,7 @@ impl Request {
 /// What a [`Report`] should contain, besides what is cheap to tell.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Query {
-    /// Asks for [`Report::extent`], [`Report::kept`], [`Report::obstacle`] and [`Report::held`].
+    /// Asks for [`Report::extent`], [`Report::kept`], [`Report::obstacle`], [`Report::held`] and [`Report::archive_keys`].
     pub inspects_files: bool,
     /// The folder of old files that the extent describes; `None` for the current files.
     pub folder: Option<String>,
@@ -244,7 +263,7 @@ pub struct Report {
     /// Whether its state is known to differ from that of a quorum. Release 0.17 does not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_diverged: bool,
-    /// Its locks and maintenance mode. `None` from release 0.17, which can neither keep them nor restore an archive.
+    /// Its locks and maintenance mode. Release 0.17 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
     /// Whether it has a log, and its cluster has never had a key. Release 0.17 does not send it.
@@ -253,9 +272,45 @@ pub struct Report {
     /// For an empty node, a member of an earlier cluster that is known to have data. Release 0.17 does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub called_by: Option<String>,
+    /// Its [`VERSION`](Self::VERSION); 0 up to release 0.18, which sends none of the following.
+    #[serde(default)]
+    pub version: u32,
+    /// The ids of the archive keys that its next start will have, sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archive_keys: Vec<String>,
+    /// The last request from which a source has [released](Call::Release) it, and the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<(ClusterId, String)>,
+}
+
+/// What a node supports. Each release also has what the earlier ones have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Release {
+    /// It can only join the new cluster as an empty node.
+    UpTo0_16,
+    /// It restores its own files.
+    V0_17,
+    /// It restores an archive, and keeps locks and maintenance mode.
+    V0_18,
+    /// It restores leased keys on request, and has [`Findings`].
+    V0_19,
 }
 
 impl Report {
+    /// Raise it when nodes learn something that a plan must ask for.
+    pub(crate) const VERSION: u32 = 1;
+
+    /// What the node supports. The report must [inspect the files](Query::inspects_files), or 0.18 looks like 0.17.
+    #[must_use]
+    pub fn release(&self) -> Release {
+        match self {
+            Self { is_earlier_release: true, .. } => Release::UpTo0_16,
+            Self { version: 1.., .. } => Release::V0_19,
+            Self { held: Some(_), .. } => Release::V0_18,
+            _ => Release::V0_17,
+        }
+    }
+
     /// Whether it has a log that may hold writes of clients.
     #[must_use]
     pub fn has_data(&self) -> bool {
@@ -337,5 +392,11 @@ pub(crate) enum Call {
     Held {
         new: ClusterId,
         offset: usize,
+    },
+    /// From the source, which has deleted the request for this new cluster, to a participant. Release 0.18 refuses it as
+    /// malformed.
+    Release {
+        new: ClusterId,
+        cause: String,
     },
 }

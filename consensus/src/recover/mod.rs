@@ -6,7 +6,7 @@
 //! | 1. Collect a [`Report`] from each node, and send a [`Request`] to the source | the command | the other steps go on |
 //! | 2. Reserve the [participants](Request::participants), in the order of their names | the source | nothing has changed |
 //! | 3. Store the request, and restart | the source | the next start goes on |
-//! | 4. Restore into a staging directory, and add the [locks that are held](held) | the source | the next start restores again, once |
+//! | 4. Restore into a staging directory, add the [leased keys](held), and record the [`Findings`] | the source | the next start restores again, once |
 //! | 5. [Replace the files](vaylix_engine::replacement) | the source | the next start resumes |
 //! | 6. [Supersede](confirmation) the participants, and then answer | the source | the next start does it again |
 //! | 7. Restart, and set the files aside | other participants | the next start resumes |
@@ -20,7 +20,7 @@
 //!   cluster.
 //! - **A reservation needs no timeout.** The source reports its request from before the first reservation until it
 //!   gives up or restarts, and answers nobody during steps 4 to 6. A node ends its reservation when the source
-//!   answers without the request.
+//!   answers without the request, or has deleted it and says so.
 //! - **A stored request can go stale.** Reservations end with their process, and lost nodes can return. So the source
 //!   asks the members again before step 5, and gives up unless all participants are still reserved, and no other
 //!   member has a leader or later entries. It asks once more in step 6, and refuses this and later starts if they
@@ -41,6 +41,7 @@
 mod archived;
 mod confirmation;
 pub(crate) mod files;
+mod findings;
 pub(crate) mod held;
 pub(crate) mod marker;
 pub(crate) mod messages;
@@ -60,9 +61,10 @@ pub use self::archived::{
 };
 pub use self::confirmation::PARTICIPANT_WAIT_MAX;
 pub use self::files::StoppedNode;
-pub use self::held::{Held, LockNames};
+pub use self::findings::{CompareAccess, Findings, Names};
+pub use self::held::Held;
 pub use self::marker::{is_in_progress, refusal_of_late_source};
-pub use self::messages::{Extent, Listed, Participant, Position, Query, Reach, Report, Request};
+pub use self::messages::{Extent, Listed, Participant, Position, Query, Reach, Release, Report, Request};
 pub use self::stage::EncodeOrigin;
 pub use self::start::Outcome;
 pub(crate) use self::start::resume;
@@ -75,6 +77,8 @@ pub struct Hooks {
     pub events: mpsc::Sender<Event>,
     /// Encodes the origin of the state that this node restores as a source.
     pub origin: EncodeOrigin,
+    /// Finds the access that returns with a restored state.
+    pub compare_access: CompareAccess,
     /// Its error becomes the [obstacle](Report::obstacle) of a report that inspects the files.
     pub check_restart: RestartCheck,
     /// With `None`, the node restores no archive.

@@ -13,7 +13,7 @@ use vaylix_proto::Code;
 
 use super::files::{open_folder, readable_cluster};
 use super::marker::Marker;
-use super::{Hooks, LockNames, OriginOfRequest, Rebuilt, Request, held};
+use super::{Hooks, OriginOfRequest, Rebuilt, Request, findings, held};
 use crate::error::StartError;
 use crate::host;
 use crate::identity::{ClusterId, Identity};
@@ -74,15 +74,11 @@ impl Stage {
         rebuilt.raised_later.push(ReachedRevision { revision: request.revision, time_ms: request.time_ms });
         if let Some(held) = held {
             rebuilt.raised_later.push(ReachedRevision { revision: held.revision(), time_ms: held.time_ms() });
-            request.lost_locks = LockNames::of(rebuilt.root.keep_held(&held).iter().map(|key| &**key));
-            if request.lost_locks.count > 0 {
-                let LockNames { count, first } = &request.lost_locks;
-                tracing::warn!(
-                    count,
-                    first = first.join(" "),
-                    "recovery: the restored state cannot keep these locks"
-                );
-            }
+            findings::merge(&mut rebuilt.root, &held, &mut request, self.hooks.compare_access);
+        }
+        // No command waits for the result of a server that was stopped.
+        for line in request.warnings() {
+            tracing::warn!("recovery: {}", line.trim_start_matches("Warning: "));
         }
         request.time_ms = host::wall_ms();
         request.has_diverged = rebuilt.has_diverged;

@@ -9,7 +9,7 @@ use vaylix_engine::replacement::{self, Administrator};
 use vaylix_engine::{DataDir, Kek, Keyring, StorageError};
 use vaylix_proto::Code;
 
-use super::confirmation::{check_members, end_old_cluster};
+use super::confirmation::{check_members, end_old_cluster, release_participants};
 use super::marker::{Action, Marker, late_source, reason_to_stop};
 use super::stage::{Stage, obsolete};
 use super::{Caller, Hooks, Request, held};
@@ -64,6 +64,12 @@ pub(crate) async fn resume(
                 return blocking(dir, move |dir| keep_request(dir, marker, &error)).await;
             }
             let cause = blocking(dir, move |dir| give_up(dir, error)).await?;
+            release_participants(
+                &Caller::unattached(transport.clone(), &request.source.name)?,
+                &request,
+                &cause,
+            )
+            .await;
             return Ok(Some(Outcome { request, failure: Some(cause), to_ask: Vec::new() }));
         }
     }

@@ -40,7 +40,8 @@ const LEADERLESS_REASONS: [&str; 3] = ["awaiting_leader", "election_in_progress"
 /// It is conditional, because one node cannot tell quorum loss from a partition or an election.
 pub(super) const QUORUM_LOSS_HINT: &str = "\
 hint: if the cluster has lost its quorum, first bring the missing nodes back with their data.
-hint: if they are lost for good, run `vaylix recover` on a remaining node; it can lose recent writes.";
+hint: if they are lost for good, run `vaylix recover` on a remaining node; it can lose recent writes.
+hint: if no node has data, rebuild the cluster with `vaylix recover --from-archive`.";
 
 /// Headings and widths of `status --watch`.
 const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY", "VOTERS", "REASON"];

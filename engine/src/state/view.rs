@@ -419,6 +419,15 @@ impl StateView {
         self.system.clone()
     }
 
+    /// Adds the system records of `other` whose names begin with `prefix`. Only for a state that no cluster has.
+    #[must_use]
+    pub fn with_records_of(mut self, other: &Self, prefix: &str) -> Self {
+        for (name, content) in other.system_iter(prefix) {
+            self.put_record(name.into(), content.clone());
+        }
+        self
+    }
+
     /// The content of a system record.
     #[must_use]
     pub fn system_get(&self, key: &str) -> Option<&Bytes> {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use vaylix_archive::{Clock, Location, Moment, parse_cluster};
+use vaylix_archive::{Clock, Location, Moment, parse_cluster_option};
 use vaylix_consensus::ClusterId;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
 use vaylix_settings::boolean;
@@ -60,7 +60,7 @@ pub(crate) struct ArchiveOptions {
     pub(crate) restore_clock: Option<ClockName>,
 
     /// Id of the cluster to restore [default: the cluster that superseded all others in the archive].
-    #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = parse_cluster)]
+    #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = parse_cluster_option)]
     pub(crate) restore_cluster: Option<ClusterId>,
 }
 
@@ -243,7 +243,7 @@ pub(crate) enum ArchiveCommand {
 #[derive(Args)]
 pub(crate) struct Verify {
     /// Id of the cluster to verify [default: the cluster that superseded all others in the archive].
-    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_option)]
     pub(crate) cluster: Option<ClusterId>,
 
     /// Run as the drill of a server: at a low priority, within this memory, and no longer than that server. The
@@ -280,7 +280,7 @@ pub(crate) struct Export {
     pub(crate) drill_memory_bytes: Option<u64>,
 
     /// Id of the cluster to export [default: the cluster that superseded all others in the archive].
-    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_option)]
     pub(crate) cluster: Option<ClusterId>,
 
     #[command(flatten)]

@@ -1,5 +1,6 @@
 //! Reads an archive for `vaylix recover --from-archive`, with the settings of the server.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -31,6 +32,11 @@ impl Reader {
         Self { store, keys }
     }
 
+    /// Whether a key file cannot be read again.
+    fn has_pipe(&self) -> bool {
+        self.store.archive_key_file.iter().any(|file| !file.is_file())
+    }
+
     fn open(&self, location: Option<&str>, patience: Patience) -> Result<RecoverySource, ServerError> {
         let location = match (location, &self.store.archive) {
             (Some(given), _) => Location::parse(given).or_else(refuse)?,
@@ -40,9 +46,8 @@ impl Reader {
             }
         };
 
-        // The operator may have corrected a key since the start. Only a pipe cannot be read again.
-        let is_single_use = self.store.archive_key_file.iter().any(|file| !file.is_file());
-        let keys = if is_single_use && !self.keys.is_empty() {
+        // The operator may have corrected a key since the start.
+        let keys = if self.has_pipe() && !self.keys.is_empty() {
             self.keys.clone()
         } else {
             super::keys(&self.store)?
@@ -58,6 +63,14 @@ impl Reader {
 }
 
 impl ArchiveReader for Reader {
+    fn key_ids(&self) -> Vec<String> {
+        // If a key that the server needs is unreadable, the check of its restart reports that.
+        let keys =
+            if self.has_pipe() { self.keys.clone() } else { super::keys(&self.store).unwrap_or_default() };
+        let ids: BTreeSet<_> = keys.iter().map(|key| key.id().to_string()).collect();
+        ids.into_iter().collect()
+    }
+
     fn describe(&self, wanted: &Wanted) -> Result<Archived, StorageError> {
         let source = self.open(wanted.choice.location.as_deref(), PLAN_PATIENCE).map_err(as_storage_error)?;
         source.describe(wanted).map_err(as_storage_error)

@@ -74,7 +74,7 @@ pub(super) async fn run(
             Progress::Failed(cause) => {
                 let message = format!(
                     "the recovery has failed on {source}: {cause}. All nodes keep their data. Remove the cause, \
-                     and run this command again"
+                     start {source} if it has stopped, and run this command again"
                 );
                 return report_failure(local, request, message).await;
             }
@@ -82,7 +82,8 @@ pub(super) async fn run(
                 Wait { reason: format!("{source} is restoring"), time_max: RESTORE_TIME_MAX }
             }
             Progress::SourceDown => short_wait(format!(
-                "{source} is not running. Start it. If it is lost, restart the other nodes, and add --lost {source}"
+                "{source} is not running. Check its log, and start it. If it is lost, restart the other nodes, and add \
+                 --lost {source}"
             )),
             Progress::NoLeader => {
                 short_wait("the new cluster has no leader. Check that its nodes run".into())

@@ -60,7 +60,7 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
         print_error("Warning: the time of --at has no zone, so it is read as UTC.");
     }
     // A script starts the nodes of a rebuild just before it runs the command.
-    if intent.archive.is_some() && !parsed.options.cluster_peers.is_empty() {
+    if intent.is_rebuild() && !parsed.options.cluster_peers.is_empty() {
         local::await_first_start(dir).await?;
     }
 
@@ -68,7 +68,7 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
     if arguments.clean {
         return clean::run(&local, arguments).await;
     }
-    local.read_if_stopped(&parsed.options, &query(&intent), intent.archive.is_some()).await?;
+    local.read_if_stopped(&parsed.options, &query(&intent), intent.is_rebuild()).await?;
     let (survey, decision) = decide(&local, &intent).await?;
     for node in &survey.nodes {
         if let Some((_, cause)) = &node.report.failure {
@@ -93,21 +93,23 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
             say(&show::headline(&survey, &plan))?;
             say(&show::nodes(&survey, &intent, Some(&plan)))?;
             let has_diverged = match &local.stopped {
-                Some(stopped) => stopped.try_restore(&request(&survey, &intent, &plan)?)?,
+                Some(stopped) => stopped.try_restore(&request(&plan)?)?,
                 None => {
-                    intent.folder.is_none()
-                        && intent.archive.is_none()
-                        && survey.named(&plan.source.name).is_some_and(|node| node.report.has_diverged)
+                    intent.folder().is_none()
+                        && !intent.is_rebuild()
+                        && survey
+                            .named(&plan.request.source.name)
+                            .is_some_and(|node| node.report.has_diverged)
                 }
             };
             if has_diverged {
                 say(&format!(
                     "Warning: the data of {} has diverged from that of a quorum. Consider another node with --from, or \
                      --from-archive.",
-                    plan.source.name
+                    plan.request.source.name
                 ))?;
             }
-            if plan.may_lack_writes(&survey, &intent) {
+            if plan.may_lack_writes(&survey) {
                 compare_with_archive(&parsed.options.archive.store, &intent, &plan).await?;
             }
             say(&show::consequences(&survey, &intent, &plan, now_ms()))?;
@@ -119,7 +121,7 @@ async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Ser
 
 /// Beside a leader, `--from NODE` restores nothing, so that a repeated command is safe.
 fn warn_of_unused_source(intent: &Intent, done: Option<&Request>) -> Result<(), ServerError> {
-    match &intent.from {
+    match intent.node() {
         Some(name) if !done.is_some_and(|request| intent.repeats(request)) => say(&format!(
             "Warning: --from {name} has no effect while the cluster has a leader. To read the writes of an old node, \
              see \"Lost nodes that return\" in docs/reference/recovery.md."
@@ -129,8 +131,8 @@ fn warn_of_unused_source(intent: &Intent, done: Option<&Request>) -> Result<(), 
 }
 
 fn query(intent: &Intent) -> Query {
-    let at_ms = if intent.archive.is_none() { intent.at_ms } else { None };
-    Query { inspects_files: true, folder: intent.folder.clone(), probe: None, at_ms }
+    let at_ms = if intent.is_rebuild() { None } else { intent.at_ms };
+    Query { inspects_files: true, folder: intent.folder().cloned(), probe: None, at_ms }
 }
 
 /// Surveys the nodes until no start or election is in progress, and the archive if the decision needs it.
@@ -175,7 +177,7 @@ async fn decide(local: &LocalNode, intent: &Intent) -> Result<(Survey, Decision)
 async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan) -> Result<(), ServerError> {
     let Some(location) = store.archive.clone() else { return Ok(()) };
     let store = store.clone();
-    let cluster = plan.extent.cluster.unwrap_or(plan.old);
+    let cluster = plan.extent.cluster.unwrap_or(plan.request.old);
     if cluster == ClusterId::NONE {
         return say(
             "Warning: the archive was not compared, because the cluster is unknown. See `vaylix archive list`. A later \
@@ -187,7 +189,7 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
         Ok((archive.last_write(cluster)?, archive.last_write_of_descendants(cluster)?))
     });
 
-    let source = &plan.source.name;
+    let source = &plan.request.source.name;
     let mut option = String::new();
     let problem = match read.await.map_err(|error| ServerError::Runtime(error.into()))? {
         Ok((_, Some((successor, last)))) if Some(last.time_ms) > plan.extent.newest_ms => {
@@ -211,7 +213,7 @@ async fn compare_with_archive(store: &StoreOptions, intent: &Intent, plan: &Plan
         Err(error) => format!("the archive may have later writes, but cannot be read: {error}"),
     };
 
-    if intent.from.is_some() {
+    if intent.node().is_some() {
         return say(&format!("Warning: {problem}."));
     }
     refuse(format!(
@@ -246,8 +248,8 @@ fn confirm(arguments: &Recover) -> Result<bool, ServerError> {
 async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Result<(), ServerError> {
     let (survey, decision) = decide(local, intent).await?;
     let request = match decision {
-        Decision::Recover(plan) if confirmed.covers(&plan, intent) => request(&survey, intent, &plan)?,
-        Decision::Finish(other) if other.old == confirmed.old && intent.repeats(&other) => {
+        Decision::Recover(plan) if confirmed.covers(&plan) => request(&plan)?,
+        Decision::Finish(other) if other.old == confirmed.request.old && intent.repeats(&other) => {
             say(&format!("{} has just requested the same recovery.", other.operator))?;
             return complete(local, &other, &missing_members(&survey, &other)).await;
         }
@@ -292,9 +294,9 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
     complete(local, &request, &missing_members(&survey, &request)).await
 }
 
-fn request(survey: &Survey, intent: &Intent, plan: &Plan) -> Result<Request, ServerError> {
+fn request(plan: &Plan) -> Result<Request, ServerError> {
     let new = ClusterId::generate().map_err(ServerError::Randomness)?;
-    Ok(plan.request(survey, intent, new, now_ms(), operator()))
+    Ok(plan.confirmed(new, now_ms(), operator()))
 }
 
 /// `USER@HOST`. A container may have no name for its user.
@@ -319,6 +321,11 @@ async fn finish(
         }
         None => format!("This recovery is in progress: {} requested it at {time}.", request.operator),
     })?;
+    if leader.is_some() && arguments.intent().at_ms.is_some() {
+        say(
+            "To restore that time again, change --at by a millisecond, and read the old files with --from, or the archive.",
+        )?;
+    }
     say(&show::nodes(survey, &arguments.intent(), None))?;
 
     let expected = missing_members(survey, request);

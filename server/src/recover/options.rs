@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use vaylix_archive::{Location, parse_cluster, shown_time};
+use vaylix_archive::{Location, parse_cluster, parse_cluster_option, shown_time};
 use vaylix_consensus::ClusterId;
 use vaylix_consensus::recover::ArchiveChoice;
 use vaylix_settings::{clean, timestamp};
 
 use crate::archive::options::ClockName;
 use crate::value_parser::{Time, path, time, word};
-use vaylix_consensus::recover::plan::Intent;
+use vaylix_consensus::recover::plan::{Intent, Source};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -45,7 +45,7 @@ pub(crate) struct Recover {
 
     /// Id of the archived cluster to restore [default: that of the nodes, or else the cluster that superseded all
     /// others in the archive].
-    #[arg(long, value_name = "ID", requires = "from_archive", value_parser = parse_cluster)]
+    #[arg(long, value_name = "ID", requires = "from_archive", value_parser = parse_cluster_option)]
     cluster: Option<ClusterId>,
 
     /// Clock that --at refers to in the archive. Required only if the leader's wall clock and the log timestamps
@@ -53,8 +53,13 @@ pub(crate) struct Recover {
     #[arg(long, requires_all = ["from_archive", "at"], value_parser = word::<ClockName>())]
     clock: Option<ClockName>,
 
+    /// When going back in time, restore leased keys too, instead of keeping their present values. A lock that is held
+    /// now can then have two holders.
+    #[arg(long)]
+    restore_leased_keys: bool,
+
     /// Delete the old files of earlier recoveries on all members.
-    #[arg(long, conflicts_with_all = ["lost", "at", "from", "from_archive"])]
+    #[arg(long, conflicts_with_all = ["lost", "at", "from", "from_archive", "restore_leased_keys"])]
     pub(super) clean: bool,
 
     /// Show the plan, and change nothing.
@@ -74,34 +79,23 @@ pub(crate) struct Recover {
     pub(super) data_dir: Option<PathBuf>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Source {
-    node: String,
-    folder: Option<String>,
-}
-
 impl Recover {
     pub(super) fn time_lacks_zone(&self) -> bool {
         self.at.is_some_and(|at| at.lacks_zone)
     }
 
     pub(super) fn intent(&self) -> Intent {
-        Intent {
-            at_ms: self.at.map(|at| at.ms),
-            archive: self.from_archive.as_ref().map(|location| ArchiveChoice {
+        let source = match &self.from_archive {
+            Some(location) => Source::Archive(ArchiveChoice {
                 location: location.as_ref().map(Location::to_string),
                 cluster: self.cluster,
                 clock: self.clock.map(Into::into),
             }),
-            from: self.from.as_ref().map(|source| source.node.clone()),
-            folder: self.from.as_ref().and_then(|source| source.folder.clone()),
-            lost: self
-                .lost
-                .iter()
-                .flat_map(|names| vaylix_settings::list(names))
-                .map(str::to_owned)
-                .collect(),
-        }
+            None => self.from.clone().unwrap_or_default(),
+        };
+        let lost =
+            self.lost.iter().flat_map(|names| vaylix_settings::list(names)).map(str::to_owned).collect();
+        Intent { at_ms: self.at.map(|at| at.ms), source, lost, restores_leased: self.restore_leased_keys }
     }
 }
 
@@ -131,7 +125,7 @@ fn source(text: &str) -> Result<Source, &'static str> {
     if node.is_empty() || node.starts_with("replaced/") {
         return Err("expected NODE, NODE:replaced/ID or NODE:damaged");
     }
-    Ok(Source { node: node.to_owned(), folder })
+    Ok(Source::Node(node.to_owned(), folder))
 }
 
 #[cfg(test)]
@@ -157,7 +151,7 @@ mod tests {
             ("n1:replaced/cec2919e.2", "n1", Some("replaced/cec2919e.2")),
             ("n1:replaced/cec2919e000000000000000000000000", "n1", Some("replaced/cec2919e")),
         ] {
-            assert_eq!(source(text), Ok(Source { node: node.into(), folder: folder.map(Into::into) }));
+            assert_eq!(source(text), Ok(Source::Node(node.into(), folder.map(Into::into))));
         }
         source("replaced/cec2919e").unwrap_err();
     }

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use vaylix_access::Access;
+use vaylix_access::{Access, returning_access};
 use vaylix_archive::{origin_of_recovery, shown_time};
 use vaylix_consensus::Node;
 use vaylix_consensus::recover::{Event, Hooks, Outcome, Request};
@@ -80,8 +80,13 @@ impl Events {
     pub(crate) fn new(needs: Needs, archive: Reader) -> (Self, Hooks) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         let check_restart = Arc::new(move |dir: &DataDir| needs.check(dir));
-        let hooks =
-            Hooks { events, origin: origin_of_recovery, check_restart, archive: Some(Arc::new(archive)) };
+        let hooks = Hooks {
+            events,
+            origin: origin_of_recovery,
+            compare_access: returning_access,
+            check_restart,
+            archive: Some(Arc::new(archive)),
+        };
         (Self { receiver }, hooks)
     }
 

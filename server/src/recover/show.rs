@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use vaylix_archive::shown_time;
+use vaylix_consensus::ClusterId;
 use vaylix_consensus::recover::{Extent, Reach, Request};
 
 use super::loss;
@@ -30,7 +31,7 @@ pub(super) fn nodes(survey: &Survey, intent: &Intent, plan: Option<&Plan>) -> St
         rows.insert(&node.seed.name, [node.name(), state(survey, node).into(), last_entry, action.into()]);
     }
 
-    let last_entry = if intent.folder.is_some() { "LAST ENTRY IN THE FOLDER" } else { "LAST ENTRY" };
+    let last_entry = if intent.folder().is_some() { "LAST ENTRY IN THE FOLDER" } else { "LAST ENTRY" };
     let header = ["NODE", "STATE", last_entry, "PLAN"].map(str::to_owned);
     let column_count = if plan.is_some() { 4 } else { 3 };
     table([header].into_iter().chain(rows.into_values()).map(|row| row[..column_count].to_vec()).collect())
@@ -53,17 +54,17 @@ fn state(survey: &Survey, node: &Node) -> &'static str {
 
 fn action(survey: &Survey, plan: &Plan, node: &Node) -> &'static str {
     let has_log = node.report.log_end.is_some();
-    if node.seed.name == plan.source.name {
-        match plan.archive {
+    if node.seed.name == plan.request.source.name {
+        match plan.request.archive {
             Some(_) if has_log => "set its data aside, restore the archive",
             Some(_) => "restore the archive",
             None => "recover from this node",
         }
-    } else if plan.participants.iter().any(|participant| participant.seed == node.seed) {
+    } else if plan.involves(node) {
         if node.report.cluster.is_some() { "set its data aside, add" } else { "add" }
     } else if node.report.cluster.is_some() {
         "stop, keeping its data"
-    } else if !plan.members.contains(&node.seed) {
+    } else if !plan.request.members.contains(&node.seed) {
         "not a member"
     } else if survey.is_stopped || matches!(node.reach, Reach::Failed(_)) {
         "add later"
@@ -87,15 +88,15 @@ pub(super) fn table(rows: Vec<Vec<String>>) -> String {
 }
 
 pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
-    if plan.archive.is_some() && survey.nodes.iter().all(|node| !node.report.has_data()) {
+    if plan.request.archive.is_some() && survey.nodes.iter().all(|node| !node.report.has_data()) {
         return "No node that answers has data.".to_owned();
     }
-    if !plan.knows_old_cluster() {
+    if plan.request.old == ClusterId::NONE {
         return "No readable vote names the cluster of this data.".to_owned();
     }
 
-    let cluster = plan.old.short();
-    match survey.leader(Some(plan.old)) {
+    let cluster = plan.request.old.short();
+    match survey.leader(Some(plan.request.old)) {
         Some(leader) => format!("Cluster {cluster} is running, with the leader {}.", leader.seed.name),
         None if survey.is_stopped => format!("This server of cluster {cluster} is stopped."),
         None => format!("Cluster {cluster} has no quorum."),
@@ -105,16 +106,13 @@ pub(super) fn headline(survey: &Survey, plan: &Plan) -> String {
 /// What the operator must know before confirming the plan.
 pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms: u64) -> String {
     let mut lines = Vec::new();
-    let reaches_time = plan.reaches_time(intent);
+    let reaches_time = plan.reaches_time();
     for Node { seed, report, reach } in &survey.nodes {
         let name = &seed.name;
         if let Some(damage) = &report.damage {
             lines.push(format!("Warning: {name} cannot read all of its data: {damage}."));
         }
-        if *reach == Reach::Unknown
-            && !report.is_local
-            && plan.participants.iter().any(|one| one.seed == *seed)
-        {
+        if *reach == Reach::Unknown && !report.is_local && plan.request.has_participant(name) {
             lines.push(format!(
                 "Warning: {name} and this server run release 0.17, so a copy is not always recognized. Make sure \
                  that this server is not a copy."
@@ -124,8 +122,8 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms
             lines.push(format!("Stop {name} before you start this server."));
         }
         let is_newer = report.extent.as_ref().is_some_and(|extent| extent.last > plan.extent.last);
-        if is_newer && intent.from.is_some() && !reaches_time {
-            lines.push(format!("Warning: {name} has later entries than {}.", plan.source.name));
+        if is_newer && intent.node().is_some() && !reaches_time {
+            lines.push(format!("Warning: {name} has later entries than {}.", plan.request.source.name));
         }
         if !intent.goes_back() && report.kept.iter().any(|kept| kept.is_damaged()) {
             lines.push(format!(
@@ -154,15 +152,23 @@ pub(super) fn consequences(survey: &Survey, intent: &Intent, plan: &Plan, now_ms
         ));
     }
 
-    lines.extend(loss::describe(survey, intent, plan, now_ms));
-    if let Some(archive) = &plan.archive {
-        if !plan.replaces.contains(&archive.cluster) {
+    for name in plan.with_other_keys(survey) {
+        lines.push(format!(
+            "Warning: the archive keys of {name} differ from those of {}, so archiving can stop when it leads. Give all \
+             nodes the same keys. A node reads them when it starts.",
+            plan.request.source.name
+        ));
+    }
+
+    lines.extend(loss::describe(survey, plan, now_ms));
+    if let Some(archive) = &plan.request.archive {
+        if !plan.request.replaces.contains(&archive.cluster) {
             lines.push(format!(
                 "Warning: nodes of cluster {} do not stop by themselves. Clients must not use both clusters.",
                 archive.cluster.short()
             ));
         }
-    } else if !plan.knows_old_cluster() {
+    } else if plan.request.old == ClusterId::NONE {
         lines.push(
             "Warning: old nodes that return will not stop by themselves. Empty their data directories."
                 .to_owned(),
@@ -218,8 +224,10 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
         );
     }
 
-    // Only the cluster's copy of the request has the ends of the logs at their reservation.
-    let stored = leader.report.recovered_by.as_ref().unwrap_or(request);
+    // Only the cluster's copy of the request has what the source has added. Earlier releases report a part of that.
+    let copies = survey.nodes_of(Some(request.new)).filter_map(|node| node.report.recovered_by.as_ref());
+    let stored = copies.max_by_key(|copy| (copy.findings.is_some(), copy.keeps_held, copy.archive.is_some()));
+    let stored = stored.unwrap_or(request);
     if stored.has_diverged {
         lines.push(format!(
             "Warning: the data of {} had diverged from that of a quorum. To use the old files of another node, run \
@@ -228,13 +236,7 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
             stored.old.short()
         ));
     }
-    if stored.lost_locks.count > 0 {
-        lines.push(format!(
-            "Warning: these locks were not kept, because at the restored time their keys existed without a lease, \
-             or the feature level had no leases: {}.",
-            loss::names(&stored.lost_locks)
-        ));
-    }
+    lines.extend(stored.warnings());
     if let Some(folder) = newest_old_files(survey, stored) {
         lines.push(format!("The old files are in {folder}. `vaylix recover --clean` deletes them."));
         if request.goes_back() {

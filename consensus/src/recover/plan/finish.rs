@@ -60,8 +60,13 @@ pub fn progress<'a>(survey: &'a Survey, request: &Request, expected: &'a [String
 
 fn progress_of_source<'a>(survey: &'a Survey, request: &Request) -> Progress<'a> {
     let Some(source) = survey.named(&request.source.name) else {
-        return match survey.silent_at(&request.source.address) {
-            Some(silent) if silent.silence == Silence::Listens => Progress::Restoring,
+        let mut released = survey.nodes.iter().filter_map(|node| node.report.released.as_ref());
+        return match (
+            survey.silent_at(&request.source.address),
+            released.find(|(new, _)| *new == request.new),
+        ) {
+            (Some(silent), _) if silent.silence == Silence::Listens => Progress::Restoring,
+            (_, Some((_, cause))) => Progress::Failed(cause),
             _ => Progress::SourceDown,
         };
     };
@@ -89,13 +94,9 @@ pub fn reserved_nodes(survey: &Survey, request: &Request) -> Vec<String> {
     others.filter(is_reserved).map(|seed| seed.name.clone()).collect()
 }
 
-/// Whether a participant may be restarting, or has yet to learn that the source has given up.
+/// Whether a participant may be restarting.
 #[must_use]
 pub fn is_between_steps(survey: &Survey, request: &Request) -> bool {
-    if matches!(progress(survey, request, &[]), Progress::Failed(_)) {
-        return true;
-    }
-
     let members = survey.newest(Some(request.new)).map_or(&[][..], |node| &node.report.members);
     request.absent_members(members).filter(|seed| **seed != request.source).any(|seed| {
         survey.named(&seed.name).is_none() && request.participants.iter().any(|one| one.seed == *seed)

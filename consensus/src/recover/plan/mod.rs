@@ -1,21 +1,19 @@
 //! Every decision of the command, as functions of what the nodes have reported. They do no I/O.
 
 mod finish;
+mod of_node;
 mod rebuild;
 mod refusal;
 mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::ops::Range;
 
-use vaylix_engine::layout::DAMAGED_DIR;
-
+use crate::ClusterId;
 use crate::recover::{
-    ArchiveChoice, Clock, Extent, FromArchive, Listed, LockNames, Participant, Request, Wanted,
+    ArchiveChoice, Clock, Extent, FromArchive, Listed, Participant, Release, Request, Wanted,
 };
-use crate::{ClusterId, Seed};
 
 pub use self::finish::{Progress, check_clean, is_between_steps, missing_members, progress, reserved_nodes};
 pub use self::rebuild::running_elsewhere;
@@ -33,32 +31,61 @@ const LIKELY_SECONDS: Range<u64> = 1_000_000_000..10_000_000_000;
 pub struct Intent {
     /// The time to restore, in ms since 1970.
     pub at_ms: Option<u64>,
-    /// The name of the source.
-    pub from: Option<String>,
-    /// The source's folder of old files. Only together with `from`.
-    pub folder: Option<String>,
+    /// Where the data comes from.
+    pub source: Source,
     /// The members that stay stopped.
     pub lost: Vec<String>,
-    /// The archive to restore. Never together with `from`.
-    pub archive: Option<ArchiveChoice>,
+    /// See [`Request::restores_leased`].
+    pub restores_leased: bool,
+}
+
+/// Where the data comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Source {
+    /// The current files of the node that has most.
+    #[default]
+    Best,
+    /// The node with this name: its current files, or this folder of old ones.
+    Node(String, Option<String>),
+    /// An archive, which the local node reads.
+    Archive(ArchiveChoice),
 }
 
 impl Intent {
+    /// The node that the operator has chosen as the source.
+    #[must_use]
+    pub fn node(&self) -> Option<&String> {
+        if let Source::Node(name, _) = &self.source { Some(name) } else { None }
+    }
+
+    /// See [`Request::folder`].
+    #[must_use]
+    pub fn folder(&self) -> Option<&String> {
+        if let Source::Node(_, folder) = &self.source { folder.as_ref() } else { None }
+    }
+
+    /// Whether the source is an archive.
+    #[must_use]
+    pub fn is_rebuild(&self) -> bool {
+        matches!(self.source, Source::Archive(_))
+    }
+
     /// See [`Request::goes_back`].
     #[must_use]
     pub fn goes_back(&self) -> bool {
-        self.at_ms.is_some() || self.folder.is_some()
+        self.at_ms.is_some() || self.folder().is_some()
     }
 
     /// Whether the request was made with the same options.
     #[must_use]
     pub fn repeats(&self, request: &Request) -> bool {
-        let is_same_source = self.from.as_ref().is_none_or(|from| *from == request.source.name);
-        let is_same_archive = match (&self.archive, &request.archive) {
-            (Some(choice), Some(pinned)) => pinned.matches(choice),
-            (choice, pinned) => choice.is_none() && pinned.is_none(),
+        let is_same_source = match (&self.source, &request.archive) {
+            (Source::Best, None) => request.folder.is_none(),
+            (Source::Node(name, folder), None) => *name == request.source.name && *folder == request.folder,
+            (Source::Archive(choice), Some(pinned)) => pinned.matches(choice),
+            _ => false,
         };
-        is_same_source && is_same_archive && self.at_ms == request.at_ms && self.folder == request.folder
+        is_same_source && self.at_ms == request.at_ms && self.restores_leased == request.restores_leased
     }
 }
 
@@ -78,24 +105,10 @@ pub enum Decision {
 /// A recovery that the operator has yet to confirm.
 #[derive(Debug)]
 pub struct Plan {
-    /// See [`Request::old`].
-    pub old: ClusterId,
-    /// See [`Request::replaces`].
-    pub replaces: Vec<ClusterId>,
-    /// See [`Request::source`].
-    pub source: Seed,
+    /// The request, without what [`confirmed`](Self::confirmed) adds.
+    pub request: Request,
     /// What the source can restore, from its files or from the archive.
     pub extent: Extent,
-    /// See [`Request::archive`].
-    pub archive: Option<FromArchive>,
-    /// See [`Request::keeps_held`].
-    pub keeps_held: bool,
-    /// See [`Request::participants`].
-    pub participants: Vec<Participant>,
-    /// See [`Request::members`].
-    pub members: Vec<Seed>,
-    /// See [`Request::may_join`].
-    pub may_join: bool,
     /// The members that do not answer.
     pub excluded: Vec<String>,
     /// Whether the running nodes could still elect a leader, which would make the recovery needless.
@@ -103,99 +116,78 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The request that carries out this plan, which was made from `survey` and `intent`.
+    /// The request that carries out this plan.
     #[must_use]
-    pub fn request(
-        &self,
-        survey: &Survey,
-        intent: &Intent,
-        new: ClusterId,
-        now_ms: u64,
-        operator: String,
-    ) -> Request {
-        Request {
-            old: self.old,
-            new,
-            replaces: self.replaces.clone(),
-            source: self.source.clone(),
-            folder: intent.folder.clone(),
-            at_ms: intent.at_ms,
-            last_index: self.extent.last.index,
-            newest_log_end: survey.nodes_of(Some(self.old)).filter_map(|node| node.report.log_end).max(),
-            participants: self.participants.clone(),
-            members: self.members.clone(),
-            revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),
-            time_ms: now_ms,
-            operator,
-            has_diverged: false,
-            may_join: self.may_join,
-            archive: self.archive.clone(),
-            keeps_held: self.keeps_held,
-            lost_locks: LockNames::default(),
-        }
-    }
-
-    /// Whether a readable vote names the old cluster. If not, its archive cannot be compared, and its nodes do not stop.
-    #[must_use]
-    pub fn knows_old_cluster(&self) -> bool {
-        self.old != ClusterId::NONE
+    pub fn confirmed(&self, new: ClusterId, now_ms: u64, operator: String) -> Request {
+        Request { new, time_ms: now_ms, operator, ..self.request.clone() }
     }
 
     /// Whether the source has a change after the wanted time, and so all changes up to it.
     #[must_use]
-    pub fn reaches_time(&self, intent: &Intent) -> bool {
-        intent.at_ms.is_some() && self.extent.newest_ms > intent.at_ms
+    pub fn reaches_time(&self) -> bool {
+        self.request.at_ms.is_some() && self.extent.newest_ms > self.request.at_ms
     }
 
     /// Whether the archive could have wanted writes that the source lacks.
     #[must_use]
-    pub fn may_lack_writes(&self, survey: &Survey, intent: &Intent) -> bool {
-        let is_current = intent.folder.is_none() && survey.leader(Some(self.old)).is_some();
-        self.archive.is_none() && !is_current && !self.reaches_time(intent)
+    pub fn may_lack_writes(&self, survey: &Survey) -> bool {
+        let is_current = self.request.folder.is_none() && survey.leader(Some(self.request.old)).is_some();
+        self.request.archive.is_none() && !is_current && !self.reaches_time()
+    }
+
+    /// Whether the node is the source or a participant.
+    #[must_use]
+    pub fn involves(&self, node: &Node) -> bool {
+        node.seed.name == self.request.source.name || self.request.has_participant(&node.seed.name)
     }
 
     /// The members whose release may not support the feature level of the restored data.
     #[must_use]
     pub fn needing_upgrade(&self, survey: &Survey) -> Vec<String> {
-        let of_archive = self.archive.as_ref().map(|archive| archive.cluster);
-        let restored = of_archive.or(self.extent.cluster).unwrap_or(self.old);
-        let earlier: Vec<_> = survey.nodes.iter().filter(|node| node.report.held.is_none()).collect();
+        let Request { old, source, members, archive, .. } = &self.request;
+        let restored =
+            archive.as_ref().map(|archive| archive.cluster).or(self.extent.cluster).unwrap_or(*old);
+        let earlier: Vec<_> =
+            survey.nodes.iter().filter(|node| node.report.release() < Release::V0_18).collect();
 
         // An earlier release can read this data.
-        if earlier.iter().any(|node| node.seed == self.source || node.report.cluster == Some(restored)) {
+        if earlier.iter().any(|node| node.seed == *source || node.report.cluster == Some(restored)) {
             return Vec::new();
         }
-        earlier.into_iter().filter(|node| self.members.contains(&node.seed)).map(Node::name).collect()
+        earlier.into_iter().filter(|node| members.contains(&node.seed)).map(Node::name).collect()
+    }
+
+    /// The members whose archive keys are known to differ from those of the source.
+    #[must_use]
+    pub fn with_other_keys(&self, survey: &Survey) -> Vec<String> {
+        let with_keys = || survey.nodes.iter().filter(|node| !node.report.archive_keys.is_empty());
+        let Some(source) = with_keys().find(|node| node.seed == self.request.source) else {
+            return Vec::new();
+        };
+        let others = with_keys().filter(|node| node.report.archive_keys != source.report.archive_keys);
+        others.filter(|node| self.request.members.contains(&node.seed)).map(Node::name).collect()
     }
 
     /// The nodes that may lack the space for the restored data. That is an estimate, so with `--from` they are part of
     /// the plan all the same.
     #[must_use]
     pub fn lacking_space<'a>(&self, survey: &'a Survey) -> Vec<&'a Node> {
-        let takes_part = |node: &Node| {
-            node.seed.name == self.source.name || self.participants.iter().any(|one| one.seed == node.seed)
-        };
-        survey.nodes.iter().filter(|node| node.report.missing_space > 0 && takes_part(node)).collect()
+        survey.nodes.iter().filter(|node| node.report.missing_space > 0 && self.involves(node)).collect()
     }
 
     /// Whether an operator who has confirmed this plan has confirmed `other` too.
     #[must_use]
-    pub fn covers(&self, other: &Self, intent: &Intent) -> bool {
-        let ids = |plan: &Self| plan.participants.iter().map(|one| one.node).collect::<Vec<_>>();
-        // The log of a working cluster keeps growing, and so does its archive.
-        let without_end =
-            |plan: &Self| plan.archive.clone().map(|archive| FromArchive { last_index: 0, ..archive });
-        let is_same_state =
-            intent.at_ms.is_some() || self.archive.is_some() || self.extent.last == other.extent.last;
-
-        is_same_state
-            && without_end(self) == without_end(other)
-            && self.keeps_held == other.keeps_held
-            && self.old == other.old
-            && self.source == other.source
-            && self.members == other.members
-            && self.excluded == other.excluded
-            && ids(self) == ids(other)
+    pub fn covers(&self, other: &Self) -> bool {
+        let essence = |plan: &Self| {
+            let Request { old, source, members, participants, archive, keeps_held, at_ms, .. } =
+                plan.request.clone();
+            // The log of a working cluster keeps growing, and so does its archive.
+            let last = (at_ms.is_none() && archive.is_none()).then_some(plan.extent.last);
+            let archive = archive.map(|archive| FromArchive { last_index: 0, ..archive });
+            let ids: Vec<_> = participants.iter().map(|one| one.node).collect();
+            (old, source, members, ids, archive, last, keeps_held)
+        };
+        essence(self) == essence(other) && self.excluded == other.excluded
     }
 }
 
@@ -209,7 +201,7 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
     {
         return Err(Refusal::Seconds { seconds });
     }
-    let is_log_time = intent.archive.as_ref().is_some_and(|choice| choice.clock == Some(Clock::Log));
+    let is_log_time = matches!(&intent.source, Source::Archive(choice) if choice.clock == Some(Clock::Log));
     if let Some(at_ms) = intent.at_ms.filter(|at_ms| *at_ms > now_ms && !is_log_time) {
         return Err(Refusal::FutureTime { at_ms, now_ms });
     }
@@ -219,6 +211,17 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
     let last_recovery = survey.last_recovery(cluster);
 
     if let Some(pending) = survey.pending() {
+        if !survey.is_stopped
+            && survey.named(&pending.source.name).is_some()
+            && let Progress::Failed(cause) = progress(survey, pending, &[])
+        {
+            let names = reserved_nodes(survey, pending);
+            return Err(Refusal::StillReserved {
+                names,
+                source_name: pending.source.name.clone(),
+                cause: cause.to_owned(),
+            });
+        }
         let is_source_lost =
             intent.lost.contains(&pending.source.name) && survey.named(&pending.source.name).is_none();
         if survey.is_stopped || is_source_lost || !intent.repeats(pending) {
@@ -231,7 +234,7 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
         if survey.is_stopped {
             return Err(Refusal::StoppedBesideLeader(leader.seed.name.clone()));
         }
-        let restores = intent.goes_back() || intent.archive.is_some();
+        let restores = intent.goes_back() || intent.is_rebuild();
         match last_recovery {
             Some(last) if !restores || intent.repeats(last) => {
                 return Ok(Decision::Finish(Box::new(last.clone())));
@@ -250,51 +253,45 @@ pub fn decide(survey: &Survey, intent: &Intent, now_ms: u64) -> Result<Decision,
         if intent.goes_back() && intent.repeats(last) {
             return Err(Refusal::AlreadyDone(last.time_ms));
         }
-        let uses_current_files = intent.folder.is_none() && intent.archive.is_none();
+        let uses_current_files = intent.folder().is_none() && !intent.is_rebuild();
         if uses_current_files && intent.at_ms.is_some_and(|at_ms| at_ms < last.time_ms) {
             return Err(Refusal::BeforeRecovery { began_ms: last.time_ms, folders: survey.folders() });
         }
     }
 
-    if let Some(node) = survey.nodes_of(cluster).find(|node| node.report.is_earlier_release) {
-        return Err(Refusal::EarlierRelease(node.seed.name.clone()));
-    }
-
-    let data = match (&intent.archive, &survey.archived) {
-        (None, _) => data_of_node(survey, intent, cluster)?,
-        (Some(choice), None) => {
+    require_release(survey.nodes_of(cluster), Release::V0_17)?;
+    let data = match (&intent.source, &survey.archived) {
+        (Source::Best | Source::Node(..), _) => of_node::data(survey, intent, cluster)?,
+        (Source::Archive(choice), None) => {
             return rebuild::wanted(survey, intent, choice, cluster).map(Decision::ReadArchive);
         }
-        (Some(choice), Some(archived)) => rebuild::data(survey, intent, choice, archived, cluster, now_ms)?,
+        (Source::Archive(choice), Some(archived)) => {
+            rebuild::data(survey, intent, choice, archived, cluster, now_ms)?
+        }
     };
     plan(survey, intent, cluster, data).map(|plan| Decision::Recover(Box::new(plan)))
 }
 
-/// The data with which the new cluster begins.
+fn require_release<'a>(nodes: impl IntoIterator<Item = &'a Node>, needed: Release) -> Result<(), Refusal> {
+    match nodes.into_iter().find(|node| node.report.release() < needed) {
+        Some(node) => Err(Refusal::EarlierRelease(node.name(), node.report.release())),
+        None => Ok(()),
+    }
+}
+
+/// What [`of_node`] or [`rebuild`] has decided.
 struct Data<'a> {
     source: &'a Node,
     extent: Extent,
     archive: Option<FromArchive>,
-    /// The cluster that the data comes from, if that is replaced even though no node belongs to it.
-    replaced: Option<ClusterId>,
-    /// The members, in case that no node knows any.
-    members: Vec<Listed>,
-}
-
-fn data_of_node<'a>(
-    survey: &'a Survey,
-    intent: &Intent,
-    cluster: Option<ClusterId>,
-) -> Result<Data<'a>, Refusal> {
-    let lacks_vote = survey.lacks_vote();
-    if lacks_vote && intent.from.is_none() {
-        return Err(Refusal::UnknownCluster(survey.local()?.name()));
-    }
-
-    let source = choose_source(survey, intent, cluster)?;
-    let extent = source.report.extent.clone().ok_or_else(|| nothing_to_restore(survey, source))?;
-    let members = if lacks_vote { source.report.members.clone() } else { extent.members.clone() };
-    Ok(Data { source, replaced: extent.cluster, extent, archive: None, members })
+    /// See [`Request::old`].
+    old: ClusterId,
+    /// The members of the old cluster.
+    listed: Vec<Listed>,
+    /// Whether the data can be later than the logs of the nodes.
+    may_be_later: bool,
+    /// See [`Plan::may_elect`].
+    may_elect: bool,
 }
 
 fn plan(
@@ -303,20 +300,14 @@ fn plan(
     cluster: Option<ClusterId>,
     data: Data<'_>,
 ) -> Result<Plan, Refusal> {
-    let Data { source, extent, archive, replaced, members: fallback } = data;
-    // The current files of a node without a vote need not belong to the cluster of its folder.
-    let of_files = if survey.lacks_vote() { None } else { replaced };
-    let old = cluster.or(of_files).unwrap_or(ClusterId::NONE);
-    let listed = survey.newest(cluster).map_or(&fallback, |newest| &newest.report.members);
-    let last_recovery = survey.last_recovery(cluster);
-
-    let may_elect = !intent.goes_back() && archive.is_none() && has_quorum_with_data(survey, listed);
-    if may_elect && intent.from.is_none() {
-        return Err(if survey.is_stopped { Refusal::StartSuffices } else { Refusal::QuorumHasData });
+    let Data { source, listed, .. } = &data;
+    if intent.restores_leased {
+        require_release([*source], Release::V0_19)?;
     }
     let excluded = excluded(survey, intent, listed)?;
 
     // A node that was removed from the cluster, or never added, stays out.
+    let last_recovery = survey.last_recovery(cluster);
     let invited = last_recovery.map_or(&[][..], |last| last.invited(listed));
     let belongs = |node: &&Node| {
         node.seed == source.seed
@@ -324,30 +315,9 @@ fn plan(
             || listed.iter().any(|member| member.seed.name == node.seed.name)
     };
     let present: Vec<_> = survey.nodes.iter().filter(belongs).collect();
-
-    let mut participants = Vec::new();
-    for node in &present {
-        // An empty node could restore the archive for another operator, or bootstrap a cluster.
-        let is_rival = archive.is_some() && node.report.cluster.is_none() && !node.report.is_earlier_release;
-        let gives_up_files = !survey.is_stopped && (node.report.cluster == Some(old) || is_rival);
-        if node.seed != source.seed && !gives_up_files {
-            continue;
-        }
-        if let Some(obstacle) = &node.report.obstacle {
-            return Err(Refusal::Obstacle { name: node.seed.name.clone(), obstacle: obstacle.clone() });
-        }
-        if node.report.missing_space > 0 && intent.from.is_none() {
-            return Err(Refusal::NoSpace {
-                name: node.name(),
-                bytes: node.report.missing_space,
-                source_name: archive.is_none().then(|| source.name()),
-            });
-        }
-        if !survey.is_stopped {
-            survey.check_reach(node)?;
-            participants.push(node.as_participant());
-        }
-    }
+    let involved: Vec<_> =
+        present.iter().copied().filter(|node| gives_up_files(survey, &data, node)).collect();
+    let participants = participants(survey, intent, source, &involved)?;
 
     // The sort is stable, so each name keeps the address at which it answers.
     let mut members: Vec<_> = present.iter().map(|node| node.seed.clone()).collect();
@@ -358,134 +328,86 @@ fn plan(
     members.dedup_by(|one, other| one.name == other.name);
 
     // This must never have the id `NONE`, which would stop all empty nodes.
-    let mut replaces = Vec::from_iter(cluster.or(replaced));
+    let mut replaces = Vec::from_iter(cluster.or(data.extent.cluster));
     replaces.extend(last_recovery.into_iter().flat_map(|last| &last.replaces));
     replaces.truncate(REPLACED_CLUSTERS_MAX);
 
-    let restored_ms = intent.at_ms.into_iter().chain(extent.newest_ms).min();
-    // Only the archive and damaged files can be later than the logs of the nodes.
-    let may_be_outdated = survey.leader(cluster).is_none()
-        && (archive.is_some() || intent.folder.as_deref() == Some(DAMAGED_DIR));
+    let restored_ms = intent.at_ms.into_iter().chain(data.extent.newest_ms).min();
+    let may_be_outdated = data.may_be_later && survey.leader(cluster).is_none();
     let tells_locks = |node: &&Node| {
-        let takes_part = node.seed == source.seed || participants.iter().any(|one| one.seed == node.seed);
         // The locks of an earlier time would replace those of their later holders.
         let is_outdated =
             may_be_outdated && last_change_ms(node, intent) < restored_ms && !survey.has_all_archived(node);
-        takes_part && node.report.has_data() && node.report.held.is_some() && !is_outdated
+        // A cluster without keys has users too, but they say nothing about the data of another cluster.
+        let is_own = intent.folder().is_none() && !intent.is_rebuild() && node.report.log_end.is_some();
+        (is_own || node.report.has_data()) && node.report.release() >= Release::V0_18 && !is_outdated
     };
-    let keeps_held = intent.goes_back() && source.report.held.is_some() && present.iter().any(tells_locks);
+    let keeps_held =
+        intent.goes_back() && source.report.release() >= Release::V0_18 && involved.iter().any(tells_locks);
 
     // A stopped copy can have settings with an address of its own.
     let as_member = listed.iter().find(|member| survey.is_stopped && member.seed.name == source.seed.name);
-    let source = as_member.map_or(&source.seed, |member| &member.seed).clone();
-
-    let may_join =
-        last_recovery.is_none_or(|last| last.may_join || last.absent_members(listed).next().is_none());
-    let may_elect = may_elect && !survey.is_stopped;
-    Ok(Plan {
-        old,
+    let request = Request {
+        old: data.old,
         replaces,
-        source,
-        extent,
-        archive,
-        keeps_held,
+        folder: intent.folder().cloned(),
+        at_ms: intent.at_ms,
+        last_index: data.extent.last.index,
+        newest_log_end: survey.nodes_of(Some(data.old)).filter_map(|node| node.report.log_end).max(),
         participants,
         members,
-        may_join,
-        excluded,
-        may_elect,
-    })
+        revision: survey.nodes.iter().map(|node| node.report.revision).max().unwrap_or(0),
+        may_join: last_recovery
+            .is_none_or(|last| last.may_join || last.absent_members(listed).next().is_none()),
+        archive: data.archive.clone(),
+        keeps_held,
+        restores_leased: intent.restores_leased,
+        ..Request::blank(as_member.map_or(&source.seed, |member| &member.seed).clone())
+    };
+    Ok(Plan { request, extent: data.extent, excluded, may_elect: data.may_elect })
+}
+
+fn gives_up_files(survey: &Survey, data: &Data<'_>, node: &Node) -> bool {
+    // An empty node could restore the archive for another operator, or bootstrap a cluster.
+    let is_rival =
+        data.archive.is_some() && node.report.cluster.is_none() && node.report.release() >= Release::V0_17;
+    node.seed == data.source.seed || !survey.is_stopped && (node.report.cluster == Some(data.old) || is_rival)
+}
+
+/// Checks that these nodes can give up their files, and returns the running ones.
+fn participants(
+    survey: &Survey,
+    intent: &Intent,
+    source: &Node,
+    involved: &[&Node],
+) -> Result<Vec<Participant>, Refusal> {
+    let mut participants = Vec::new();
+    for node in involved {
+        if let Some(obstacle) = &node.report.obstacle {
+            return Err(Refusal::Obstacle { name: node.name(), obstacle: obstacle.clone() });
+        }
+        if node.report.missing_space > 0 && intent.node().is_none() {
+            let source_name = (!intent.is_rebuild()).then(|| source.name());
+            return Err(Refusal::NoSpace {
+                name: node.name(),
+                bytes: node.report.missing_space,
+                source_name,
+            });
+        }
+        if !survey.is_stopped {
+            survey.check_reach(node)?;
+            participants.push(node.as_participant());
+        }
+    }
+    Ok(participants)
 }
 
 /// The time of the last change in the current files of a node, as far as its report tells.
 fn last_change_ms(node: &Node, intent: &Intent) -> Option<u64> {
     // With a folder, the extent describes that folder.
-    let extent = if intent.folder.is_none() { node.report.extent.as_ref() } else { None };
+    let extent = if intent.folder().is_none() { node.report.extent.as_ref() } else { None };
     let in_log = extent.and_then(|extent| extent.newest_ms);
     in_log.max(node.report.held.as_ref().map(|held| held.time_ms))
-}
-
-fn choose_source<'a>(
-    survey: &'a Survey,
-    intent: &Intent,
-    cluster: Option<ClusterId>,
-) -> Result<&'a Node, Refusal> {
-    let source = match &intent.from {
-        Some(name) => named_source(survey, name, cluster)?,
-        None => best_source(survey, intent, cluster)?,
-    };
-
-    if let Some(at_ms) = intent.at_ms
-        && let Some(extent) = &source.report.extent
-        && !retains(extent, at_ms)
-    {
-        return Err(Refusal::NotRetained(extent.oldest_ms));
-    }
-    if survey.is_stopped && !source.report.is_local {
-        return Err(Refusal::StoppedIsNotSource(source.seed.name.clone()));
-    }
-    Ok(source)
-}
-
-fn named_source<'a>(survey: &'a Survey, name: &str, cluster: Option<ClusterId>) -> Result<&'a Node, Refusal> {
-    let may_be_source = |node: &&Node| node.report.cluster.is_none() || node.report.cluster == cluster;
-    survey.named(name).filter(may_be_source).ok_or_else(|| {
-        let nodes = survey.nodes.iter().filter(may_be_source);
-        Refusal::UnknownSource { name: name.to_owned(), known: nodes.map(Node::name).collect() }
-    })
-}
-
-fn best_source<'a>(
-    survey: &'a Survey,
-    intent: &Intent,
-    cluster: Option<ClusterId>,
-) -> Result<&'a Node, Refusal> {
-    let newest = survey.newest(cluster).ok_or_else(|| Refusal::NoData(survey.folders()))?;
-    let end = newest.report.log_end.unwrap_or_default();
-
-    let mut complete = Vec::new();
-    for node in survey.nodes_of(cluster) {
-        let Some(extent) = &node.report.extent else { continue };
-        // A log of an earlier leader can end with entries that were never committed.
-        let has_last_leader = (extent.last.term, extent.last.leader) == (end.term, end.leader);
-        let passes_time = has_last_leader && intent.at_ms.is_some() && extent.newest_ms > intent.at_ms;
-        if extent.last >= end && node.report.damage.is_none() || passes_time {
-            complete.push((node, extent));
-        }
-    }
-    if complete.is_empty() {
-        return Err(nothing_to_restore(survey, newest));
-    }
-
-    let oldest_ms = complete.iter().filter_map(|(_, extent)| extent.oldest_ms).min();
-    complete.retain(|(_, extent)| intent.at_ms.is_none_or(|at_ms| retains(extent, at_ms)));
-
-    // A leader's old files have every acknowledged write, in case the operator undoes the recovery.
-    // Among equals, the name decides, so that two operators choose the same node.
-    let best = complete.into_iter().max_by_key(|(node, extent)| {
-        let is_required = survey.is_stopped && node.report.is_local;
-        let keeps_held = intent.goes_back() && node.report.held.is_some();
-        (
-            is_required,
-            !node.report.has_diverged,
-            keeps_held,
-            node.report.leads,
-            extent.last,
-            Reverse(node.name()),
-        )
-    });
-    best.map(|(node, _)| node).ok_or(Refusal::NotRetained(oldest_ms))
-}
-
-fn retains(extent: &Extent, at_ms: u64) -> bool {
-    extent.oldest_ms.is_some_and(|oldest_ms| oldest_ms <= at_ms)
-}
-
-fn nothing_to_restore(survey: &Survey, node: &Node) -> Refusal {
-    match &node.report.damage {
-        Some(damage) => Refusal::Damaged { name: node.name(), damage: damage.clone() },
-        None => Refusal::SourceIsEmpty { name: node.name(), folders: survey.folders() },
-    }
 }
 
 /// Whether a node leads although no quorum of its voters has answered. A leader's lease briefly outlasts its quorum.
@@ -530,7 +452,7 @@ fn excluded(survey: &Survey, intent: &Intent, listed: &[Listed]) -> Result<Vec<S
         return Err(Refusal::Silent(names));
     }
 
-    if intent.archive.is_some() {
+    if intent.is_rebuild() {
         names.extend(survey.unlisted_survivors().cloned());
         names.sort();
         names.dedup();

@@ -1,9 +1,11 @@
 //! The decisions about the archive as the source. The local node restores it.
 
-use crate::recover::{ARCHIVE_SILENCE_MS, ArchiveChoice, Archived, Extent, FromArchive, Listed, Wanted};
+use crate::recover::{
+    ARCHIVE_SILENCE_MS, ArchiveChoice, Archived, Extent, FromArchive, Listed, Release, Wanted,
+};
 use crate::{ClusterId, Seed};
 
-use super::{Data, Intent, Refusal, Survey};
+use super::{Data, Intent, Refusal, Survey, require_release};
 
 /// The id of a seed that does not answer. A stopped node without a vote has the id 0.
 const UNKNOWN_ID: u64 = u64::MAX;
@@ -15,22 +17,22 @@ pub(super) fn wanted(
     choice: &ArchiveChoice,
     cluster: Option<ClusterId>,
 ) -> Result<Wanted, Refusal> {
-    let local = survey.local()?;
-    if local.report.held.is_none() {
-        return Err(Refusal::CannotRebuild(local.name()));
-    }
-
+    require_release([survey.local()?], Release::V0_18)?;
     // Release 0.17 leaves a working cluster only for an earlier time.
-    if intent.at_ms.is_none()
-        && survey.leader(cluster).is_some()
-        && let Some(node) = survey.nodes_of(cluster).find(|node| node.report.held.is_none())
-    {
-        return Err(Refusal::CannotRebuild(node.name()));
+    if intent.at_ms.is_none() && survey.leader(cluster).is_some() {
+        require_release(survey.nodes_of(cluster), Release::V0_18)?;
     }
 
-    let has_survivor = survey.nodes_of(cluster).any(|node| node.report.has_data());
+    let unused = unused(survey, cluster);
+    let has_survivor = unused.is_none() && survey.nodes_of(cluster).any(|node| node.report.has_data());
     let surveyed = if has_survivor { cluster } else { None };
-    Ok(Wanted { choice: choice.clone(), at_ms: intent.at_ms, surveyed })
+    Ok(Wanted { choice: choice.clone(), at_ms: intent.at_ms, surveyed, unused })
+}
+
+/// The cluster of the nodes, if it has never had a key. Only its leader or its sole member can tell.
+fn unused(survey: &Survey, cluster: Option<ClusterId>) -> Option<ClusterId> {
+    let knows = survey.newest(cluster).filter(|node| node.report.leads || node.report.members.len() == 1)?;
+    if knows.report.has_data() { None } else { cluster }
 }
 
 pub(super) fn data<'a>(
@@ -43,7 +45,8 @@ pub(super) fn data<'a>(
 ) -> Result<Data<'a>, Refusal> {
     let source = survey.local()?;
     let leader = survey.leader(cluster);
-    let replaces_unused = leader.is_some_and(|leader| !leader.report.has_data());
+    let unused = unused(survey, cluster);
+    let replaces_unused = leader.is_some() && unused.is_some();
 
     if replaces_unused && cluster == Some(archived.cluster) {
         return Err(Refusal::OnlyOwnArchive(archived.location.clone()));
@@ -79,11 +82,14 @@ pub(super) fn data<'a>(
         clock: choice.clock,
         silent_since_ms: must_be_silent.then_some(archived.uploaded_ms),
         replaces_unused,
+        unused: unused.filter(|unused| *unused != archived.cluster),
     };
     let extent = Extent { last: archived.end, newest_ms: Some(archived.newest_ms), ..Extent::default() };
-    let members = if survey.lacks_vote() { source.report.members.clone() } else { seeds_as_members(survey) };
+    let knows_members = survey.newest(cluster).or(survey.lacks_vote().then_some(source));
+    let listed = knows_members.map_or_else(|| seeds_as_members(survey), |node| node.report.members.clone());
     // Nodes of the archived cluster that return must not stop: this may be a rehearsal with their addresses.
-    Ok(Data { source, extent, archive: Some(archive), replaced: None, members })
+    let old = cluster.unwrap_or(ClusterId::NONE);
+    Ok(Data { source, extent, archive: Some(archive), old, listed, may_be_later: true, may_elect: false })
 }
 
 /// A cluster of the [archive](Survey::archived) that may be running without these nodes, which belong to `cluster`, and

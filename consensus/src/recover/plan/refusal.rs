@@ -1,6 +1,6 @@
 //! Why the command changes nothing. Each message names the next step.
 
-use crate::recover::{ARCHIVE_SILENCE_MS, Clock, Request};
+use crate::recover::{ARCHIVE_SILENCE_MS, Clock, Release, Request};
 use crate::{ClusterId, Seed};
 use vaylix_settings::timestamp::{shown_duration, shown_time};
 
@@ -71,8 +71,11 @@ pub enum Refusal {
          you do not want"
     )]
     OldClusterLeads(String),
-    #[error("{0} runs release 0.16 or earlier. Upgrade and restart it, which needs no quorum")]
-    EarlierRelease(String),
+    #[error(
+        "{0} runs release {number}, which cannot carry out this command. Upgrade and restart it, which needs no quorum",
+        number = number(*.1)
+    )]
+    EarlierRelease(String, Release),
     #[error(
         "no answer from {}. If you can, bring the nodes back with their data: that loses nothing. Otherwise make \
          sure that they stay stopped, and add --lost {}",
@@ -144,10 +147,6 @@ pub enum Refusal {
 
     // The archive.
     #[error(
-        "{0} runs release 0.17, which cannot restore an archive with this command. Upgrade and restart it"
-    )]
-    CannotRebuild(String),
-    #[error(
         "the cluster has the leader {0}, so the archive would discard its writes. To go back in time, add --at TIME. \
          `vaylix archive list` shows the times that can be restored"
     )]
@@ -185,6 +184,12 @@ pub enum Refusal {
     )]
     OtherRequest(Box<Request>),
     #[error(
+        "an earlier recovery has failed on {source_name}: {cause}. These nodes still wait for it, because they do not reach \
+         {source_name}: {}. Restore the connection, or restart them",
+        .names.join(", ")
+    )]
+    StillReserved { names: Vec<String>, source_name: String, cause: String },
+    #[error(
         "this recovery was already done at {}, and a repetition would discard all writes since. Start the \
          servers. If the quorum is lost again, run the command without --at and --from",
         shown_time(*.0)
@@ -211,6 +216,7 @@ impl Refusal {
             | Self::NotMember(_)
             | Self::Unreached { .. }
             | Self::QuorumHasData
+            | Self::StillReserved { .. }
             | Self::OldClusterLeads(_) => true,
             // A script starts the nodes of a rebuild just before it runs the command.
             Self::Silent(_)
@@ -223,6 +229,15 @@ impl Refusal {
             }
             _ => false,
         }
+    }
+}
+
+fn number(release: Release) -> &'static str {
+    match release {
+        Release::UpTo0_16 => "0.16 or earlier",
+        Release::V0_17 => "0.17",
+        Release::V0_18 => "0.18",
+        Release::V0_19 => "0.19",
     }
 }
 
@@ -256,6 +271,9 @@ fn arguments(request: &Request) -> String {
     }
     if let Some(at_ms) = request.at_ms {
         arguments += &format!(" --at {}", shown_time(at_ms));
+    }
+    if request.restores_leased {
+        arguments += " --restore-leased-keys";
     }
     arguments
 }

@@ -3,7 +3,7 @@
 use vaylix_engine::layout::KeptFolder;
 
 use crate::recover::start::EMPTY_FOLDER;
-use crate::recover::{Archived, Participant, Reach, Report, Request};
+use crate::recover::{Archived, Participant, Reach, Release, Report, Request};
 use crate::{ClusterId, Seed};
 
 use super::Refusal;
@@ -155,8 +155,8 @@ impl Survey {
                 Refusal::Rejected { name, reason: reason.clone() }
             }
             Some(silent) => Refusal::LocalSilent(silent.clone()),
-            None if self.named(&name).is_some_and(|node| node.report.is_earlier_release) => {
-                Refusal::EarlierRelease(name)
+            None if self.named(&name).is_some_and(|node| node.report.release() == Release::UpTo0_16) => {
+                Refusal::EarlierRelease(name, Release::UpTo0_16)
             }
             None => Refusal::Copy(name),
         })
@@ -236,14 +236,13 @@ impl Survey {
     pub fn last_recovery(&self, cluster: Option<ClusterId>) -> Option<&Request> {
         // A removed node, or one of release 0.17, still lists former members that the cluster has forgotten.
         let requests = self.nodes_of(cluster).filter_map(|node| node.report.recovered_by.as_ref());
-        // Release 0.17 also drops the archive from a request.
-        requests.min_by_key(|request| (request.archive.is_none(), request.members.len(), !request.may_join))
+        requests.min_by_key(|request| (dropped_options(request), request.members.len(), !request.may_join))
     }
 
-    /// A request for which nodes are reserved. A copy that names an archive takes precedence, as above.
+    /// A request for which nodes are reserved.
     pub(super) fn pending(&self) -> Option<&Request> {
         let requests = self.nodes.iter().filter_map(|node| node.report.pending.as_ref());
-        requests.min_by_key(|request| request.archive.is_none())
+        requests.min_by_key(|request| dropped_options(request))
     }
 
     /// Whether the node has all entries of the [archived](Self::archived) cluster.
@@ -294,6 +293,11 @@ impl Survey {
         }
         folders
     }
+}
+
+/// Orders the copies of one request, the most complete one first. Earlier releases drop what they do not know.
+fn dropped_options(request: &Request) -> impl Ord + use<> {
+    (request.archive.is_none(), !request.restores_leased)
 }
 
 fn is_without_data(kept: &KeptFolder) -> bool {

@@ -1,5 +1,6 @@
 mod rebuild;
 
+use crate::Seed;
 use crate::recover::{Held, Position, Reach, Report};
 
 use super::*;
@@ -22,21 +23,12 @@ fn request() -> Request {
         old: id(1),
         new: id(2),
         replaces: vec![id(1)],
-        source: seed(1),
-        folder: None,
         at_ms: Some(200),
         last_index: 10,
-        newest_log_end: None,
         participants: [1, 2].map(|node| Participant { seed: seed(node), node, log_end: None }).into(),
         members: [1, 2, 3].map(seed).into(),
-        revision: 0,
         time_ms: RECOVERED_MS,
-        operator: String::new(),
-        has_diverged: false,
-        may_join: false,
-        archive: None,
-        keeps_held: false,
-        lost_locks: LockNames::default(),
+        ..Request::blank(seed(1))
     }
 }
 
@@ -63,6 +55,7 @@ fn survey(text: &str) -> Survey {
         let mut extent = Extent { last, oldest_ms: Some(100), newest_ms: Some(900), ..Extent::default() };
         let mut report = Report { node: number, is_local: number == 1, is_ready: true, ..Report::default() };
         report.held = Some(Held::default());
+        report.version = Report::VERSION;
         let mut cluster = 1;
         let mut reach = Reach::Confirmed;
         for word in row.split(' ') {
@@ -102,7 +95,10 @@ fn survey(text: &str) -> Survey {
                 "elsewhere" => survey.local_addresses = vec!["copy:9173".into()],
                 "finds-original" => reach = Reach::OtherServer,
                 "finds-nothing" => reach = Reach::Failed(String::new()),
-                "0.17" => (reach, report.held) = (Reach::Unknown, None),
+                "0.17" => (reach, report.held, report.version) = (Reach::Unknown, None, 0),
+                "0.18" => report.version = 0,
+                "key" => report.archive_keys.push(value.to_string()),
+                "released" => report.released = Some((id(2), "disk full".into())),
                 "called-by" => report.called_by = Some(format!("n{value}")),
                 "unused" => report.is_unused = true,
                 "diverged" => report.has_diverged = true,
@@ -130,11 +126,14 @@ fn intent(text: &str) -> Intent {
     for word in text.split_whitespace() {
         match word.split_once('=').unwrap() {
             ("at", at) => intent.at_ms = Some(at.parse().unwrap()),
-            ("from", name) => intent.from = Some(name.into()),
-            ("folder", folder) => intent.folder = Some(folder.into()),
+            ("from", name) => intent.source = Source::Node(name.into(), None),
+            ("folder", folder) => {
+                intent.source = Source::Node(intent.node().unwrap().clone(), Some(folder.into()))
+            }
+            ("leased", _) => intent.restores_leased = true,
             ("archive", cluster) => {
-                intent.archive =
-                    Some(ArchiveChoice { cluster: cluster.parse().ok().map(id), ..ArchiveChoice::default() });
+                let cluster = cluster.parse().ok().map(id);
+                intent.source = Source::Archive(ArchiveChoice { cluster, ..ArchiveChoice::default() });
             }
             ("lost", names) => intent.lost = names.split(',').map(str::to_owned).collect(),
             _ => panic!("{word}"),
@@ -166,8 +165,8 @@ fn check(table: &str, result: impl Fn(&Survey, &str) -> String) {
 fn shown(decision: Result<Decision, Refusal>) -> String {
     match decision {
         Ok(Decision::Recover(plan)) => {
-            let names: Vec<_> = plan.participants.iter().map(|one| one.seed.name.as_str()).collect();
-            format!("{} [{}]", plan.source.name, names.join(" "))
+            let names: Vec<_> = plan.request.participants.iter().map(|one| one.seed.name.as_str()).collect();
+            format!("{} [{}]", plan.request.source.name, names.join(" "))
         }
         Ok(other) => variant(&other),
         Err(refusal) => variant(&refusal),
@@ -300,9 +299,9 @@ fn a_survivor_without_a_vote_must_be_named_and_stops_no_empty_node() {
     );
 
     let plan = plan_of("stopped voteless, down, down", "from=n1 lost=n2,n3");
-    assert!(!plan.knows_old_cluster() && plan.replaces.is_empty());
-    assert_eq!(plan.members, [1, 2, 3].map(seed));
-    assert_eq!(plan_of("stopped voteless, data, empty", "from=n1").replaces, [id(1)]);
+    assert!(plan.request.old == ClusterId::NONE && plan.request.replaces.is_empty());
+    assert_eq!(plan.request.members, [1, 2, 3].map(seed));
+    assert_eq!(plan_of("stopped voteless, data, empty", "from=n1").request.replaces, [id(1)]);
 }
 
 #[test]
@@ -335,13 +334,43 @@ fn locks_are_kept_if_the_source_and_a_node_with_data_can_do_that() {
                  follows 0.17, leads 0.17, follows 0.17 | at=200              | n2 false
                  follows, leads, follows                | from=n1 folder=x    | n1 true
                  empty folder, data 0.17, empty         | from=n1 folder=x    | n1 false
+                 leads unused                           | at=200              | n1 true
+                 leads unused                           | from=n1 folder=x    | n1 false
                  stopped                                | at=200              | n1 true
                  stopped                                | from=n1 folder=damaged | n1 false
                  data, empty, empty                     |                     | n1 false";
     check(table, |survey, arguments| match decide(survey, &intent(arguments), NOW_MS) {
-        Ok(Decision::Recover(plan)) => format!("{} {}", plan.source.name, plan.keeps_held),
+        Ok(Decision::Recover(plan)) => format!("{} {}", plan.request.source.name, plan.request.keeps_held),
         other => format!("{other:?}"),
     });
+}
+
+#[test]
+fn leased_keys_are_restored_only_by_a_source_that_knows_the_option() {
+    check_decisions(
+        "follows 0.18, leads 0.18, follows      | at=200 leased=         | n3 [n1 n2 n3]
+         follows 0.18, leads 0.18, follows      | at=200 leased= from=n2 | EarlierRelease
+         follows 0.18, leads 0.18, follows 0.18 | at=200 leased=         | EarlierRelease
+         follows 0.18, leads 0.18, follows 0.18 | at=200                 | n2 [n1 n2 n3]",
+    );
+
+    let mut survey = survey("new 0.18 leads, new, new 0.18");
+    survey.nodes[1].report.recovered_by.as_mut().unwrap().restores_leased = true;
+    assert_eq!(shown(decide(&survey, &intent("at=200 leased="), NOW_MS)), "Finish");
+}
+
+#[test]
+fn a_plan_names_the_members_with_other_archive_keys() {
+    check(
+        "leads key=1, key=2, key=1 key=2     | at=200 | n2 n3
+         key=2, leads key=1, key=1           | at=200 | n1
+         leads key=1, key=1, 0.18            | at=200 |
+         leads key=1, key=1, removed key=2   | at=200 |",
+        |survey, arguments| match decide(survey, &intent(arguments), NOW_MS) {
+            Ok(Decision::Recover(plan)) => plan.with_other_keys(survey).join(" "),
+            other => format!("{other:?}"),
+        },
+    );
 }
 
 #[test]
@@ -351,6 +380,10 @@ fn a_repeated_command_never_restores_twice() {
          pending, pending, empty       | at=300                  | OtherRequest
          pending, pending, empty       |                         | OtherRequest
          pending, pending, empty       | at=200 from=n2          | OtherRequest
+         pending, pending, empty       | at=200 leased=          | OtherRequest
+         failed, pending, empty        | at=200                  | StillReserved
+         data, pending, empty          | at=300                  | StillReserved
+         new leads, new, new           | at=200 leased=          | BeforeRecovery
          stopped, pending, empty       | at=200                  | OtherRequest
          new leads, pending, empty     | at=200                  | Finish
          new leads, pending, empty     | at=600                  | OtherRequest
@@ -370,10 +403,10 @@ fn a_repeated_command_never_restores_twice() {
 #[test]
 fn a_second_recovery_remembers_the_first_cluster_and_its_members() {
     let plan = plan_of("new leads, new, down", "at=600");
-    assert_eq!(plan.replaces, [id(2), id(1)]);
-    assert_eq!(plan.members, [1, 2, 3].map(seed));
-    assert!(!plan.may_join, "release 0.17 may have removed n3");
-    assert!(plan_of("new leads, new, new", "at=600").may_join);
+    assert_eq!(plan.request.replaces, [id(2), id(1)]);
+    assert_eq!(plan.request.members, [1, 2, 3].map(seed));
+    assert!(!plan.request.may_join, "release 0.17 may have removed n3");
+    assert!(plan_of("new leads, new, new", "at=600").request.may_join);
 }
 
 #[test]
@@ -399,7 +432,7 @@ fn a_confirmation_covers_only_the_plan_that_was_shown() {
         ("leads, data, data", "leads index=11, data, data", "at=200", true),
         ("leads, data, data", "data, leads, data", "at=200", false),
     ] {
-        let is_covered = plan_of(shown, arguments).covers(&plan_of(found, arguments), &intent(arguments));
+        let is_covered = plan_of(shown, arguments).covers(&plan_of(found, arguments));
         assert_eq!(is_covered, expected, "{found}");
     }
 }
@@ -412,7 +445,7 @@ fn the_archive_is_consulted_unless_the_source_has_all_wanted_writes() {
         ("data, empty, empty", "at=200", false),
         ("leads, data, data", "at=950", false),
     ] {
-        let may_lack_writes = plan_of(nodes, arguments).may_lack_writes(&survey(nodes), &intent(arguments));
+        let may_lack_writes = plan_of(nodes, arguments).may_lack_writes(&survey(nodes));
         assert_eq!(may_lack_writes, expected, "{nodes} {arguments}");
     }
 }
@@ -429,6 +462,8 @@ fn a_request_is_followed_until_the_expected_nodes_vote() {
     let table = "pending, pending, empty           | n2 n3 | Restoring
                  starting, pending, empty          | n2 n3 | Restoring
                  down, pending, empty              | n2 n3 | SourceDown
+                 down, released, empty             | n2 n3 | Failed
+                 starting, released, empty         | n2 n3 | Restoring
                  failed, pending, empty            | n2 n3 | Failed
                  data, pending, empty              | n2 n3 | Failed
                  new, pending, empty               | n2 n3 | NoLeader

@@ -54,8 +54,7 @@ impl Command {
         };
 
         let new = ClusterId::from_bytes(world.rng().u128(1..).to_le_bytes());
-        let request =
-            plan.request(&survey, intent, new, EPOCH_MS + whole_millis(world.now()), survey.own.name.clone());
+        let request = plan.confirmed(new, EPOCH_MS + whole_millis(world.now()), survey.own.name.clone());
         world.note(format_args!(
             "the command on {} asks {} for cluster {new}",
             survey.own.name, request.source.name

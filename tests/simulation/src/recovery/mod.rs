@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 use vaylix_consensus::recover::PARTICIPANT_WAIT_MAX;
-use vaylix_consensus::recover::plan::Intent;
+use vaylix_consensus::recover::plan::{Intent, Source};
 
 use self::promises::Promises;
 use crate::durable_files::CrashMode;
@@ -151,8 +151,9 @@ impl Scene<'_> {
         hosts.truncate(pick(&mut self.world.rng(), [1, 1, 2]));
 
         for (position, host) in hosts.into_iter().enumerate() {
-            let from = (position > 0 && intent.at_ms.is_none()).then(|| name_of(host));
-            let command = command::Command { host, intent: Intent { from, ..intent.clone() }, is_repeated };
+            let chooses = position > 0 && intent.at_ms.is_none();
+            let source = if chooses { Source::Node(name_of(host), None) } else { Source::Best };
+            let command = command::Command { host, intent: Intent { source, ..intent.clone() }, is_repeated };
             self.runtime.spawn(command.run(Arc::clone(self.world), Arc::clone(&self.promises)));
         }
     }

@@ -199,3 +199,24 @@ fn a_source_that_returns_late_gives_up_its_request() {
     cluster.nodes[SOURCE].start();
     expect_one_cluster(&cluster, b"later");
 }
+
+#[test]
+#[ignore = "run by `tests/slow recover`"]
+fn the_other_nodes_serve_again_if_a_failed_source_cannot_start() {
+    let mut cluster = start(3, &[]);
+    let arguments = format!("{} --from n1 --yes", write_by_mistake(&mut cluster));
+    let Some(breakpoint) = Breakpoint::set(&cluster.nodes[SOURCE], "mkdir", "recovery.staging") else {
+        return;
+    };
+    let operator = Process::spawn(command(&cluster.nodes[JOINER], &arguments)).unwrap();
+    breakpoint.wait();
+
+    // Like a full disk, this fails both the restore and the rest of the start.
+    let keyring = cluster.data_dir(SOURCE).join("keyring.bin");
+    std::fs::remove_file(&keyring).unwrap();
+    std::fs::create_dir(&keyring).unwrap();
+    cluster.nodes[SOURCE].signal("CONT");
+    cluster.wait_until_stopped(SOURCE).unwrap();
+    await_line(&operator, "the recovery has failed on n1");
+    expect_one_cluster(&cluster, b"mistake");
+}

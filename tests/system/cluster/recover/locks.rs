@@ -1,7 +1,7 @@
 //! What the plan says about the loss, and what stays when a cluster goes back in time.
 
 use serde_json::json;
-use vaylix_proto::Command;
+use vaylix_proto::{Command, Reply};
 use vaylix_testkit::ctl::ctl;
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::outcome::outcome;
@@ -52,8 +52,8 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
     assert!(!plan.contains("no zone"), "{plan}");
     for line in [
         &format!("as of {at}.\nThat was "),
-        " log entries. The first of them is from ",
-        r"3 locks are held now: cron/1234, jobs/a\x20b\x0a, was-plain. They stay taken",
+        "This discards the writes from ",
+        r"with a lease now (3): cron/1234, jobs/a\x20b\x0a, was-plain. The longest TTL is 10 minutes.",
         "Maintenance mode is on, and stays on.",
     ] {
         assert_contains(&plan, line);
@@ -91,6 +91,52 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
     assert_contains(&undo, "This discards the present state");
     cluster.expect_everywhere("k", b"mistake");
     assert_eq!(ask_for(&mut at_leader(&cluster), "jobs/new").1, "place");
+}
+
+#[test]
+fn leased_keys_that_differ_from_the_restored_time_are_named_and_can_be_restored() {
+    let cluster = start(3, &[]);
+    let mut client = at_leader(&cluster);
+    let mut lease_with = |key: &str, value: &'static str| {
+        let Ok(Reply::Count(lease)) = client.call(&Command::GrantLease { ttl_ms: LONG_TTL_MS }).unwrap()
+        else {
+            panic!("no lease")
+        };
+        client.call(&Command::Del { keys: vec![key.into()] }).unwrap().unwrap();
+        client.call(&Command::Lock { key: key.into(), lease, value: value.into() }).unwrap().unwrap();
+    };
+    for key in ["moved", "moved-only", "released", "untouched"] {
+        lease_with(key, "right");
+    }
+    write(&cluster, b"good");
+    let at = last_change(&cluster);
+    lease_with("moved", "mistake");
+    lease_with("moved-only", "right");
+    lease_with("new", "mistake");
+    cluster.call_leader(&Command::Del { keys: vec!["released".into()] });
+    write(&cluster, b"mistake");
+
+    let arguments = format!("--at {at} --yes");
+    let output = recover(&cluster.nodes[0], &arguments).ok();
+    assert_contains(&output, "A leased key keeps its present value if it is new since that time");
+    assert_contains(&output, "differ from the restored time: moved, new.");
+    assert_contains(&output, "until their leases expire: released. The longest TTL is 10 minutes.");
+    cluster.expect_everywhere("moved", b"mistake");
+    assert_contains(&recover(&cluster.nodes[0], &arguments).ok(), "To restore that time again");
+
+    cluster.call_leader(&Command::MaintenanceOn);
+    let arguments = format!("{arguments} --from {} --restore-leased-keys", old_files(&output));
+    let output = recover(&cluster.nodes[0], &arguments).ok();
+    assert_contains(&output, "can have two holders");
+    assert!(!output.contains("present value"), "{output}");
+    cluster.expect_everywhere("moved", b"right");
+    assert_eq!(
+        cluster.call_leader(&Command::Get { key: "new".into() }),
+        cluster.call_leader(&Command::Get { key: "never".into() })
+    );
+    let refusal = at_leader(&cluster).call(&set_command("k", "refused")).unwrap().unwrap_err();
+    assert_contains(&refusal.message, "aintenance");
+    assert_contains(&recover(&cluster.nodes[1], &arguments).ok(), "Nothing is restored again");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `vaylix recover`. `tests/slow recover` runs the ignored tests.
 
+mod access;
 mod administrator;
 mod applications;
 mod archive;

@@ -80,6 +80,7 @@ fn empty_nodes_are_rebuilt_once_and_the_new_cluster_becomes_the_default() {
     assert_contains(&output, "That was 1 hour");
     assert_contains(&output, "Voters: 3 (1 may fail)");
     assert_contains(&output, "are in replaced/empty");
+    assert_contains(&output, "it is unknown which revoked access is valid again");
     expect_one_cluster(cluster, b"old");
     let too_early = recover(&cluster.nodes[1], "--at 2020-01-01T00:00:00Z --dry-run");
     too_early.fails(REFUSED, &["that time is before the recovery"]);
@@ -146,7 +147,7 @@ fn a_working_cluster_goes_back_to_an_archived_time_and_keeps_its_locks() {
     assert_untouched(&cluster);
 
     let arguments = format!("--from-archive --at {at} --yes");
-    assert_contains(&recover(node, &arguments).ok(), "1 lock is held now: job.");
+    assert_contains(&recover(node, &arguments).ok(), "with a lease now (1): job.");
     expect_one_cluster(&cluster, b"good");
     cluster.expect_everywhere("job", b"holder");
 
@@ -179,6 +180,40 @@ fn a_rehearsal_leaves_production_and_its_archive_alone() {
 
     assert_eq!(fs::read_dir(place.directory()).unwrap().count(), 1);
     await_value(&production, "real");
+}
+
+#[test]
+fn a_new_archive_needs_no_cluster_id_and_other_archive_keys_are_named() {
+    let (old, new) = (Place::new(), Place::new());
+    let lost = Server::start(&old.flags()).unwrap();
+    wire::set(lost.address(), "k", b"real").unwrap();
+    flush_at(&admin_address(&lost));
+    drop(lost);
+
+    let keys = scratch::directory().unwrap();
+    let key_file = keys.path().join("key");
+    let mut cluster = Cluster::prepare(2, &[&FAST_ELECTIONS[..], &SMALL_SEGMENTS, &new.flags()].concat());
+    let endpoint = pin_admin_address(&mut cluster.nodes[0]);
+    let right_key = fs::read(new.flags()[3]).unwrap();
+    fs::write(&key_file, &right_key).unwrap();
+    cluster.nodes[1].replace_flag("--archive-key-file", key_file.to_str().unwrap());
+    cluster.start_all();
+    cluster.settle();
+    flush_at(&endpoint);
+
+    let rebuild = |answer: &str| {
+        recover(&cluster.nodes[0], &format!("--from-archive {} {answer}", old.flags()[1])).ok()
+    };
+    fs::write(&key_file, "fedcba9876543210".repeat(4)).unwrap();
+    assert_contains(&rebuild("--dry-run"), "the archive keys of n2 differ from those of n1");
+    fs::write(&key_file, right_key).unwrap();
+    let output = rebuild("--yes");
+    assert!(!output.contains("archive keys"), "{output}");
+
+    write(&cluster, b"since");
+    flush_at(&endpoint);
+    assert_eq!(fs::read_dir(new.directory()).unwrap().count(), 2);
+    await_value(&super::archive::rebuild(&new, &[]).unwrap(), "since");
 }
 
 #[test]

@@ -183,6 +183,21 @@ impl Caller {
         }
     }
 
+    /// Tells a participant that the source has given up.
+    pub(crate) async fn release(
+        &self,
+        node: &Seed,
+        request: &Request,
+        cause: &str,
+    ) -> Result<(), Unreachable> {
+        let peer = Peer { node: None, address: node.address.clone() };
+        let call = Call::Release { new: request.new, cause: cause.to_owned() };
+        match self.ask(&peer, &ClusterRequest::Recover(Box::new(call)), REPORT_TIME_MAX).await {
+            Ok(ClusterResponse::Done) => Ok(()),
+            other => Err(failure(other)),
+        }
+    }
+
     /// Tells a participant that the new cluster exists.
     pub(crate) async fn supersede(&self, address: &str, request: &Request) -> Superseded {
         let peer = Peer { node: None, address: address.to_owned() };

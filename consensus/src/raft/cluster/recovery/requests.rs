@@ -49,6 +49,8 @@ struct Requests {
     reserved_for: Option<Request>,
     /// The image that the source is reading in parts.
     held: Bytes,
+    /// See [`Report::released`].
+    released: Option<(ClusterId, String)>,
 }
 
 impl Participation {
@@ -112,6 +114,13 @@ impl Recovery {
             }
             Call::DescribeArchive(wanted) => return self.describe_archive(wanted).await,
             Call::Held { new, offset } => return self.held(new, offset).await,
+            Call::Release { new, cause } => {
+                if let Some(request) = self.participation.reservation().filter(|request| request.new == new) {
+                    self.participation.requests.lock().released = Some((new, cause.clone()));
+                    self.release(&request, cause).await;
+                }
+                return Ok(ClusterResponse::Done);
+            }
             Call::Clean(folder) => return self.clean(folder).await.map(|()| ClusterResponse::Done),
         };
         Ok(ClusterResponse::Report(Box::new(self.report(query).await?)))
@@ -123,8 +132,10 @@ impl Recovery {
             let confirmed = timeout(CONFIRMATION_TIME_MAX, self.replication.confirm_by_heartbeats()).await;
             report.leads = matches!(confirmed, Ok(Ok(_)));
         }
+        report.version = Report::VERSION;
         report.log_end = self.log_end();
         report.pending = self.participation.pending();
+        report.released.clone_from(&self.participation.requests.lock().released);
         report.recovered_by = self.local.recovered_by().await;
         let outcome = self.participation.outcome.as_ref();
         report.failure = outcome.and_then(|outcome| Some((outcome.request.new, outcome.failure.clone()?)));
@@ -136,7 +147,7 @@ impl Recovery {
         let reader = self.local.applied_state.reader().clone();
         let keyring = self.participation.keyring.clone();
         let kek = self.participation.kek.clone();
-        let check_restart = self.participation.hooks.as_ref().map(|hooks| hooks.check_restart.clone());
+        let hooks = self.participation.hooks.clone();
         let complete = move |dir: &DataDir| {
             let state = reader.root();
             report.revision = state.revision();
@@ -149,10 +160,11 @@ impl Recovery {
                 drop(state);
 
                 files::inspect_running(&mut report, dir, &keyring, kek.as_ref(), &query)?;
-                if let Some(check) = check_restart
-                    && let Err(reason) = check(dir)
-                {
-                    report.obstacle = Some(format!("it could not start again: {reason}"));
+                if let Some(Hooks { check_restart, archive, .. }) = hooks {
+                    report.archive_keys = archive.map(|archive| archive.key_ids()).unwrap_or_default();
+                    if let Err(reason) = check_restart(dir) {
+                        report.obstacle = Some(format!("it could not start again: {reason}"));
+                    }
                 }
             }
             Ok(report)

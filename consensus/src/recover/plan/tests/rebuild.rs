@@ -26,6 +26,7 @@ fn archived(words: &str, wanted: &Wanted) -> Archived {
     Archived {
         location: "s3://bucket".into(),
         cluster: id(1),
+        serving: None,
         end,
         uploaded_ms: NOW_MS,
         newest_ms: 900,
@@ -72,7 +73,7 @@ fn the_local_node_restores_and_every_running_member_is_reserved() {
          empty, empty, down                 |              | Silent
          empty, empty, down                 | lost=n3      | n1 [n1 n2]
          empty, empty, rejects              | lost=n3      | Rejected
-         empty 0.17, empty, empty           |              | CannotRebuild
+         empty 0.17, empty, empty           |              | EarlierRelease
          empty, empty full, empty           |              | Obstacle
          short, empty, empty                |              | NoSpace
          empty stopped                      |              | n1 []
@@ -80,8 +81,8 @@ fn the_local_node_restores_and_every_running_member_is_reserved() {
     );
 
     let plan = plan_of("empty, empty, down", "lost=n3");
-    assert_eq!(plan.members, [1, 2, 3].map(seed));
-    assert!(plan.may_join && plan.replaces.is_empty() && !plan.keeps_held);
+    assert_eq!(plan.request.members, [1, 2, 3].map(seed));
+    assert!(plan.request.may_join && plan.request.replaces.is_empty() && !plan.request.keeps_held);
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
          new leads, new, new                 | at=50           | n1 [n1 n2 n3]
          stranger, stranger leads unused     |                 | n1 [n1 n2]
          follows, leads unused               |                 | OnlyOwnArchive
-         stranger leads unused, stranger 0.17 |                | CannotRebuild
+         stranger leads unused, stranger 0.17 |                | EarlierRelease
          stranger leads unused, stranger 0.17 | at=200         | n1 [n1 n2]
          empty called-by=4, empty, empty     |                 | UnlistedSurvivor
          empty called-by=4, empty, empty     | lost=n4         | n1 [n1 n2 n3]
@@ -113,8 +114,22 @@ fn later_writes_of_a_survivor_are_discarded_only_with_a_time() {
          stranger unused, empty, empty       |                 | n1 [n1 n2 n3]",
     );
 
-    assert_eq!(plan_of("empty, empty, data", "").replaces, [id(1)]);
+    assert_eq!(plan_of("empty, empty, data", "").request.replaces, [id(1)]);
     assert_eq!(plan_of("empty called-by=4, empty", "at=50").excluded, ["n4"]);
+}
+
+#[test]
+fn a_rebuild_records_the_empty_cluster_that_it_replaces() {
+    for (nodes, input, expected) in [
+        ("stranger leads unused, stranger", "", Some(id(3))),
+        ("stranger stopped unused", "", Some(id(3))),
+        ("stranger leads", "at=200", None),
+        ("stranger unused, empty, empty", "", None),
+        ("stopped unused", "", None),
+        ("empty", "", None),
+    ] {
+        assert_eq!(plan_of(nodes, input).request.archive.unwrap().unused, expected, "{nodes}");
+    }
 }
 
 #[test]
@@ -126,7 +141,7 @@ fn the_locks_of_a_node_are_kept_unless_they_are_older_than_the_restored_ones() {
         ("empty, empty, until=199", false),
         ("empty, empty, until=199 index=11", true),
     ] {
-        assert_eq!(plan_of(nodes, "at=200 ; index=11").keeps_held, expected, "{nodes}");
+        assert_eq!(plan_of(nodes, "at=200 ; index=11").request.keeps_held, expected, "{nodes}");
     }
 }
 
@@ -163,7 +178,7 @@ fn a_cluster_that_may_still_run_keeps_its_archive() {
          empty, empty finds-nothing        |                          | Unreached",
     );
 
-    let silent_since_ms = |nodes, input| plan_of(nodes, input).archive.unwrap().silent_since_ms;
+    let silent_since_ms = |nodes, input| plan_of(nodes, input).request.archive.unwrap().silent_since_ms;
     assert_eq!(silent_since_ms("empty", ""), Some(NOW_MS));
     assert_eq!(silent_since_ms("empty", "; foreign"), None);
     assert_eq!(silent_since_ms("leads", "at=50"), None);
@@ -182,11 +197,11 @@ fn a_repeated_rebuild_restores_nothing_and_needs_no_archive() {
                  new, empty, empty         | archive=        | ReadArchive
                  new 0.17 follows, new leads, new | archive= | Finish
                  pending 0.17, pending, pending   | archive= | Finish";
-    let archive = plan_of("empty", "").archive;
+    let archive = plan_of("empty", "").request.archive;
     check(table, |survey, arguments| {
         let mut survey = survey.clone();
         for Node { report, .. } in &mut survey.nodes {
-            let archive = archive.clone().filter(|_| report.held.is_some());
+            let archive = archive.clone().filter(|_| report.release() >= Release::V0_18);
             for request in report.pending.iter_mut().chain(&mut report.recovered_by) {
                 request.at_ms = None;
                 request.archive.clone_from(&archive);
