@@ -101,8 +101,9 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     // The disk is full before the request, and then fills up during the restore.
     mount.fill();
     let refusal = recover(&cluster.nodes[0], &arguments).failed(REFUSED, "SRV-030");
-    // The plan refuses, unless the node has just freed some of its own files.
-    assert!(refusal.contains("has no room") || refusal.contains("No space left"), "{refusal}");
+    // The plan refuses for lack of space, unless the node has just freed some of its own files, or its history.
+    let causes = ["has no room", "No space left", "not retained"];
+    assert!(causes.iter().any(|cause| refusal.contains(cause)), "{refusal}");
     mount.free();
     expect_one_cluster(&cluster, b"later");
 
