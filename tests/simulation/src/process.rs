@@ -114,6 +114,7 @@ impl Process {
                 rmp_serde::to_vec_named(&BTreeMap::from([("recovery", request)])).unwrap()
             },
             check_restart: Arc::new(|_| Ok(())),
+            compare_access: vaylix_access::returning_access,
             archive: None,
         }
     }
