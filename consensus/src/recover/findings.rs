@@ -139,15 +139,27 @@ impl Request {
         if !released.is_empty() {
             lines.push(format!(
                 "Warning: these locks or leased keys had ended, and are back until their leases expire: {released}. The \
-                 longest TTL is {}. To free a lock, run `vaylixctl lock break KEY`.",
+                 longest TTL is {}. To free a lock, run `vaylixctl lock break --escaped 'KEY'`.",
                 shown_duration(released_ttl_ms_max)
             ));
         }
 
+        // The replaced cluster need not descend from the restored state. What it lacks may then never have been revoked,
+        // and it may itself have access that was.
+        let is_retry = self.replaces.len() > 1 && (self.folder.is_some() || self.archive.is_some());
+        let is_foreign = self.archive.as_ref().is_some_and(|archive| archive.cluster != self.old);
         match access {
-            Some(commands) if commands.is_empty() => lines.push("No revoked access has returned.".to_owned()),
             Some(Names { count, first }) => {
-                lines.push("Warning: the recovery has made revoked access valid again. To end it, run:".to_owned());
+                let heading = match (is_retry || is_foreign, count) {
+                    (false, 0) => "No revoked access has returned.",
+                    (false, _) => "Warning: the recovery has made revoked access valid again. To end it, run:",
+                    (true, 0) => "The restored state has no access that the replaced cluster lacked.",
+                    (true, _) => {
+                        "Warning: the restored state has access that the replaced cluster lacked, and perhaps never had. \
+                         Run only the commands for what you have revoked:"
+                    }
+                };
+                lines.push(heading.to_owned());
                 lines.extend(first.iter().map(|command| format!("  {command}")));
                 if count > first.len() {
                     lines.push(format!("The log of {} has {} more.", self.source.name, count - first.len()));
@@ -160,12 +172,11 @@ impl Request {
             ),
             None => {}
         }
-        // A second attempt is compared with the first one, and not with the cluster that had the revocations.
-        if self.findings.is_some()
-            && self.replaces.len() > 1
-            && (self.folder.is_some() || self.archive.is_some())
-        {
-            lines.push("Access that an earlier recovery has revived is not listed.".to_owned());
+        if self.findings.is_some() && is_retry {
+            lines.push(
+                "Access that an earlier recovery has revived can still be valid, and is not listed."
+                    .to_owned(),
+            );
         }
         lines
     }

@@ -40,6 +40,7 @@ fn the_result_lists_the_commands_that_end_the_access_which_has_returned() {
     write(&cluster, b"mistake");
     let rules = || ["user list", "role list", "token list"].map(run);
     let revoked = rules();
+    run("user create hired --no-password");
 
     let source = &cluster.nodes[cluster.followers()[0]].name;
     let output = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes")).ok();
@@ -52,11 +53,11 @@ fn the_result_lists_the_commands_that_end_the_access_which_has_returned() {
     }
     assert!(!can_log_in("deployer", token));
     assert_eq!(rules(), revoked, "{output}");
-
-    let undo = recover(&cluster.nodes[1], &format!("--from {} --yes", old_files(&output))).ok();
-    assert_contains(
-        &undo,
-        "No revoked access has returned.\nAccess that an earlier recovery has revived is not listed.",
-    );
     assert!(!output.contains("an earlier recovery"), "{output}");
+
+    // The undo restores a user that the first recovery has discarded, and that nobody has dropped.
+    let undo = recover(&cluster.nodes[1], &format!("--from {} --yes", old_files(&output))).ok();
+    assert_contains(&undo, "Run only the commands for what you have revoked:\n  vaylixctl user drop hired ");
+    assert_contains(&undo, "Access that an earlier recovery has revived can still be valid");
+    assert!(!undo.contains("has made revoked access valid"), "{undo}");
 }
