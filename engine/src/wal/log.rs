@@ -53,9 +53,19 @@ pub(super) struct Log {
 }
 
 /// Where to read records from.
-pub(super) enum Source {
+enum Source {
     Memory(Vec<Record>),
-    Disk(SegmentReader),
+    Disk(Location),
+}
+
+/// A part of a segment whose file is not open yet. See [`SegmentReader`] for the fields.
+struct Location {
+    path: PathBuf,
+    key: Arc<SegmentKey>,
+    start: u64,
+    last: u64,
+    from_frame: Option<FramePosition>,
+    end: u64,
 }
 
 impl Log {
@@ -125,23 +135,29 @@ impl Log {
     }
 
     /// Where to read the record `from`, and those after it before `to_exclusive`, up to about `bytes_max`.
-    pub(super) fn source(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Option<Source>> {
+    fn source(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Option<Source> {
         let is_held = self.first().is_some_and(|first| from >= first)
             && self.last.is_some_and(|last| from <= last.index);
         if !is_held {
-            return Ok(None);
+            return None;
         }
         if let Some(records) = self.recent(from, to_exclusive, bytes_max) {
-            return Ok(Some(Source::Memory(records)));
+            return Some(Source::Memory(records));
         }
         let nth = self.segments.partition_point(|segment| segment.start <= from) - 1;
         let segment = &self.segments[nth];
         let frames = &segment.frame_positions;
         let from_frame = frames[..frames.partition_point(|frame| frame.index <= from)].last().copied();
         let Segment { start, end, .. } = *segment;
-        let (file, path, key) = (scan::open(&segment.path)?, segment.path.clone(), Arc::clone(&segment.key));
+        let (path, key) = (segment.path.clone(), Arc::clone(&segment.key));
         let last = segment.last.expect("a record was found in the segment");
-        Ok(Some(Source::Disk(SegmentReader { file, path, key, start, last, from_frame, end })))
+        Some(Source::Disk(Location { path, key, start, last, from_frame, end }))
+    }
+
+    /// Whether the segment with this key is in the log under this path. Files are opened without the lock, because
+    /// health checks need it while the disk hangs. The result of an open counts only if this still holds afterwards.
+    pub(super) fn has_file(&self, path: &Path, key: &Arc<SegmentKey>) -> bool {
+        self.segments.iter().any(|segment| Arc::ptr_eq(&segment.key, key) && segment.path == path)
     }
 
     /// Reads the records from `from` to before `to_exclusive`, until their bodies exceed `bytes_max`, but at least one
@@ -157,9 +173,20 @@ impl Log {
         from = from.max(log().first().unwrap_or(u64::MAX));
         while from < to_exclusive && (out.is_empty() || bytes < bytes_max) {
             let wanted = bytes_max - bytes.min(bytes_max);
-            let source = log().source(from, to_exclusive, wanted)?;
-            let Some(source) = source else { break };
-            let records = source.read(from, to_exclusive, wanted)?;
+            let source = log().source(from, to_exclusive, wanted);
+            let records = match source {
+                None => break,
+                Some(Source::Memory(records)) => records,
+                Some(Source::Disk(location)) => {
+                    let file = scan::open(&location.path);
+                    if !log().has_file(&location.path, &location.key) {
+                        continue;
+                    }
+                    let Location { path, key, start, last, from_frame, end } = location;
+                    let reader = SegmentReader { file: file?, path, key, start, last, from_frame, end };
+                    scan::read(reader, from..to_exclusive, wanted)?
+                }
+            };
             let Some(last) = records.last() else { break };
             from = last.id.index + 1;
             bytes += records.iter().map(|record| record.body.len()).sum::<usize>();
@@ -267,16 +294,6 @@ impl Log {
 
     pub(super) fn size_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.end).sum()
-    }
-}
-
-impl Source {
-    /// Reads the records.
-    pub(super) fn read(self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>> {
-        match self {
-            Self::Memory(records) => Ok(records),
-            Self::Disk(segment) => scan::read(segment, from..to_exclusive, bytes_max),
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Online verification of the log, while records are appended, truncated and purged and segments are rotated.
 //!
-//! Segments are opened under a lock that excludes their renaming, so a segment of the log that cannot be opened is
+//! A segment that is renamed while it is being opened is opened again, so a segment of the log that cannot be opened is
 //! missing. An open segment stays readable when it is renamed or removed: nothing is written before the end of its
 //! frames, and its file is never reused. Errors in a segment that has been removed from the log since are ignored: it
 //! will not be read again.
@@ -156,23 +156,25 @@ impl Wal {
 
     /// The next segment in the order of the log, unless it begins after the record that follows `until`.
     fn next_segment(&self, order: &Order, until: u64) -> Option<OpenSegment> {
-        let state = self.0.shared.lock_paths();
-        let segment = state.log.segments.iter().find(|segment| match &order.before {
-            None => true,
-            Some((start, key, _)) => {
-                segment.start > *start || (segment.start == *start && !Arc::ptr_eq(&segment.key, key))
+        loop {
+            let state = self.0.shared.lock_paths();
+            let segment = state.log.segments.iter().find(|segment| match &order.before {
+                None => true,
+                Some((start, key, _)) => {
+                    segment.start > *start || (segment.start == *start && !Arc::ptr_eq(&segment.key, key))
+                }
+            });
+            let segment = segment.filter(|segment| segment.start <= until.saturating_add(1))?;
+            let Segment { start, last, end, .. } = *segment;
+            let (path, key) = (segment.path.clone(), Arc::clone(&segment.key));
+            let is_newest = state.log.segments.back().is_some_and(|newest| Arc::ptr_eq(&newest.key, &key));
+            drop(state);
+
+            let file = File::open(&path);
+            if self.0.shared.lock_paths().log.has_file(&path, &key) {
+                return Some(OpenSegment { path, file, start, last, end, key, is_newest });
             }
-        });
-        let segment = segment.filter(|segment| segment.start <= until.saturating_add(1))?;
-        Some(OpenSegment {
-            path: segment.path.clone(),
-            file: File::open(&segment.path),
-            start: segment.start,
-            last: segment.last,
-            end: segment.end,
-            key: Arc::clone(&segment.key),
-            is_newest: state.log.segments.back().is_some_and(|newest| Arc::ptr_eq(&newest.key, &segment.key)),
-        })
+        }
     }
 
     /// Whether this segment is still part of the log.

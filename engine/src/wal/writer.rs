@@ -34,7 +34,7 @@ use tracing::Span;
 use super::config::{Config, SyncPolicy};
 use super::frame::{self, Encoder};
 use super::header::{Header, SegmentKey};
-use super::log::{SHORT_SEGMENTS_MAX, Segment};
+use super::log::{Log, SHORT_SEGMENTS_MAX, Segment};
 use super::name::Name;
 use super::newest_marker::NewestSegmentMarker;
 use super::preallocation::{self, SegmentPreallocator};
@@ -837,7 +837,7 @@ impl Writer {
     /// The id of the record before `index`.
     fn previous(&self, index: u64) -> Result<Option<RecordId>> {
         let Some(wanted) = index.checked_sub(1) else { return Ok(None) };
-        let source = {
+        {
             let log = &self.shared.state.lock().log;
             // The last record of a damaged segment may be unreadable.
             let ends = log.segments.iter().filter_map(|segment| segment.previous);
@@ -846,10 +846,9 @@ impl Writer {
             {
                 return Ok(Some(known));
             }
-            log.source(wanted, index, 0)?
-        };
-        let Some(source) = source else { return Ok(None) };
-        Ok(source.read(wanted, index, 0)?.first().map(|record| record.id))
+        }
+        let log = || MutexGuard::map(self.shared.state.lock(), |state| &mut state.log);
+        Ok(Log::read_pieces(log, wanted, index, 0)?.first().map(|record| record.id))
     }
 
     /// Ends the log before `index`, in one atomic step: the creation of a segment that supersedes the rest.

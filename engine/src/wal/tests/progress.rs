@@ -1,9 +1,11 @@
 //! Every file operation of the log counts as work in progress, and as progress once it returns.
 
+use std::ops::ControlFlow;
 use std::sync::Weak;
 
 use super::*;
 use crate::disk::{Operation, Probe};
+use crate::scrub::Watch;
 
 /// What a health check would see if the disk hung in one operation.
 #[derive(Debug)]
@@ -62,4 +64,52 @@ fn a_hang_in_any_operation_is_visible_and_long_work_makes_progress() {
     for pair in observations.windows(2) {
         assert!(pair[0].last_progress < pair[1].last_progress, "{pair:?}");
     }
+}
+
+/// Ends a verification at its first finding.
+struct UntilFinding(bool);
+
+impl Watch for UntilFinding {
+    fn begin(&mut self, _: u64) {}
+
+    fn advance(&mut self, _: u64) -> ControlFlow<()> {
+        if self.0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn found(&mut self, _: StorageError) {
+        self.0 = true;
+    }
+}
+
+#[test]
+fn the_state_is_readable_while_a_reader_opens_a_segment() {
+    let fixture = Fixture::new();
+    let log = fixture.open();
+    log.append(records(1..=3));
+    log.wal.close().unwrap();
+    drop(log.dir);
+    let log = fixture.open();
+
+    // Opening a named pipe hangs until it has a writer.
+    let path = log.wal.0.shared.state.lock().log.segments[0].path.clone();
+    std::fs::remove_file(&path).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+
+    let read = || drop(log.wal.read(1, 2, 1));
+    let verify = || _ = log.wal.scrub(&log.dir, &log.keyring, &mut |_| Ok(()), &mut UntilFinding(false));
+    let results = [&read as &(dyn Fn() + Sync), &verify].map(|open| {
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(open);
+            let is_readable = (0..50).all(|_| {
+                std::thread::sleep(Duration::from_millis(2));
+                log.wal.0.shared.state.try_lock_for(TIMEOUT).is_some()
+            });
+            while !reader.is_finished() {
+                drop(std::fs::File::options().read(true).write(true).open(&path).unwrap());
+                std::thread::sleep(Duration::from_millis(2));
+            }
+            is_readable
+        })
+    });
+    assert_eq!(results, [true, true]);
 }
