@@ -128,8 +128,9 @@ impl ConnectedNode {
         };
         let failure = FailedEndpoint::unreachable(&self.address, reason).caused_by(status);
         match effect {
-            Effect::Change => Error::OutcomeUnknown(failure),
-            Effect::Read => Error::Unreachable(vec![failure]),
+            // A channel connects again before it sends a request, so a refused connection has carried none.
+            Effect::Change if !failure.is_refused => Error::OutcomeUnknown(failure),
+            _ => Error::Unreachable(vec![failure]),
         }
     }
 }
@@ -164,6 +165,8 @@ pub(crate) struct Client {
     /// Shared by clones, so that a command warns once.
     has_warned_of_stale_data: Arc<AtomicBool>,
     refuses_stale_data: bool,
+    /// Whether a request goes to the other endpoints if the node that has answered before is unavailable.
+    may_change_node: bool,
 }
 
 impl Client {
@@ -179,6 +182,7 @@ impl Client {
             node: None,
             has_warned_of_stale_data: Arc::default(),
             refuses_stale_data: false,
+            may_change_node: false,
         })
     }
 
@@ -311,7 +315,7 @@ impl Client {
         let Some(login) = self.login.clone() else { return requests(self).await };
         let token = self.call(Kind::READ, login).await?.token;
         // Only the node that has issued the token knows it, and the clone stays with that node.
-        let mut client = Self { password_file: None, ..self.clone() };
+        let mut client = Self { password_file: None, may_change_node: false, ..self.clone() };
         client.use_token(&token)?;
         let answer = requests(&mut client).await;
         if matches!(answer, Ok(_) | Err(Error::Refused(_))) {
@@ -403,7 +407,11 @@ impl Client {
         is_leader_changing: &mut bool,
     ) -> Result<R, Error> {
         let mut candidates: VecDeque<String> = match &self.node {
-            Some(node) => VecDeque::from([node.address.clone()]),
+            Some(node) => {
+                let others =
+                    self.endpoints.iter().filter(|other| self.may_change_node && **other != node.address);
+                std::iter::once(&node.address).chain(others).cloned().collect()
+            }
             None => self.endpoints.iter().cloned().collect(),
         };
         let (mut failures, mut refused) = (Vec::new(), None);
@@ -501,6 +509,11 @@ impl Client {
     /// Makes a read fail if no leader confirms it.
     pub(crate) fn refuse_stale_data(&mut self) {
         self.refuses_stale_data = true;
+    }
+
+    /// Lets a command continue at another endpoint when its node stops. For commands that concern no single node.
+    pub(crate) fn allow_change_of_node(&mut self) {
+        self.may_change_node = true;
     }
 
     /// Warns once that the node's data may be stale. `reason` continues "the node at ADDRESS".

@@ -111,7 +111,7 @@ pub(crate) struct FailedEndpoint {
     /// Whether a server answered, but the TLS connection failed.
     pub(crate) is_tls_error: bool,
     /// Whether the system refused the connection: no server listens there.
-    is_refused: bool,
+    pub(crate) is_refused: bool,
 }
 
 impl FailedEndpoint {

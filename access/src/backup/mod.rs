@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use vaylix_consensus::{Consistency, Payload, ReadError, SnapshotError, View};
+use vaylix_consensus::{Payload, ReadError, SnapshotError, View};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::backups::BackupDir;
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings, Summary};
@@ -25,6 +25,7 @@ use crate::core::entries::Entries;
 use crate::core::execute::read_error;
 use crate::core::limits::memory;
 use crate::core::request::admission::AuthorizedCommand;
+use crate::core::request::caller::read_across_elections;
 use crate::core::{Authority, ConcurrencyLimit, Gateway, errors};
 use crate::users::backup::access_of;
 
@@ -96,7 +97,7 @@ impl Backups {
 
     /// A view with every write acknowledged before the call, whatever read consistency the client has chosen.
     async fn current_view(&self) -> Result<View, ErrorReply> {
-        self.gateway.node.read(Consistency::Linearizable).await.map_err(|error| match error {
+        read_across_elections(&self.gateway.node).await.map_err(|error| match error {
             ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
                 errors::backup_not_current("no majority confirms that the state of this node is current")
             }

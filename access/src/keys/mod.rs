@@ -107,7 +107,7 @@ pub fn get(caller: &mut Caller, key: Text) -> CallFuture<'_, Option<KeyRecord>> 
         let found = find(&caller.gateway, &caller.client, &key).await;
         let found = caller.gateway.reauthorize(&mut authorized).and(found);
         let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
-        context.conclude_as(reply, found.map_err(Into::into))
+        caller.or_leader(context.conclude_as(reply, found.map_err(Into::into))).await
     })
 }
 
@@ -124,7 +124,7 @@ pub fn get_binary(caller: &mut Caller, key: Key) -> CallFuture<'_, Option<KeyRec
         let found = caller.read_state(&operation, false, read).await;
         context.name_denial(found.as_ref().err(), || Some(Keys::One(&key)));
         let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
-        context.conclude_as(reply, found.map_err(Into::into))
+        caller.or_leader(context.conclude_as(reply, found.map_err(Into::into))).await
     })
 }
 
@@ -137,7 +137,8 @@ pub fn list(caller: &mut Caller, choice: KeyChoice) -> CallFuture<'_, KeyPage> {
         let context = caller.authorize_read(&operation, Keys::Matching(pattern)).await?;
         let found = read_page(&caller.gateway, &caller.client, choice).await;
         // The state that the read waited for may have revoked its permission.
-        context.conclude(caller.gateway.check_operation(&mut caller.client, &operation).and(found))
+        let found = caller.gateway.check_operation(&mut caller.client, &operation).and(found);
+        caller.or_leader(context.conclude(found)).await
     })
 }
 

@@ -269,12 +269,38 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Error> {
     Ok(Box::new(std::fs::File::open(path).map_err(crate::error::file_error(path))?))
 }
 
+/// Whether a command manages something that all nodes share, so that any of them can take its next request.
+fn concerns_whole_cluster(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Member(_)
+            | Command::Leader(_)
+            | Command::Upgrade(_)
+            | Command::Maintenance { .. }
+            | Command::Key(_)
+            | Command::Flag(_)
+            | Command::Prefix(_)
+            | Command::Lock(_)
+            | Command::Lease(_)
+            | Command::App(_)
+            | Command::Token(_)
+            | Command::User(_)
+            | Command::Role(_)
+            | Command::Grant(_)
+            | Command::Issuer(_)
+            | Command::Trust(_)
+    )
+}
+
 async fn dispatch(
     options: &Options,
     mut session: Session,
     settings: &Settings,
     login: Option<&settings::Login>,
 ) -> Result<(), Error> {
+    if concerns_whole_cluster(&options.command) {
+        session.client.allow_change_of_node();
+    }
     match &options.command {
         Command::Status { watch: false } => cluster::status(session).await,
         Command::Status { watch: true } => cluster::watch(session).await,

@@ -150,7 +150,7 @@ impl Caller {
             let node = &self.gateway.node;
             // A leader that is merely busy must not return stale data. One without a quorum fails by itself.
             let time_max = if node.is_leader() { Duration::MAX } else { READ_CONFIRMATION_TIMEOUT };
-            let confirmed = timeout(time_max, read_across_elections(node)).await.ok().flatten();
+            let confirmed = timeout(time_max, read_across_elections(node)).await.ok().and_then(Result::ok);
             let is_confirmed = confirmed.is_some();
             let view = confirmed.or_else(|| node.try_read(Consistency::LinearizableOnLeader));
             self.client.read_time_ms = view.map(|view| view.now_ms);
@@ -477,7 +477,7 @@ fn refusal(admission: Admission) -> ErrorReply {
 }
 
 /// Confirms a read, and tries again for a short time while the leader is changing.
-async fn read_across_elections(node: &Node) -> Option<View> {
+pub(crate) async fn read_across_elections(node: &Node) -> Result<View, ReadError> {
     let begun = tokio::time::Instant::now();
     loop {
         match node.read(Consistency::Linearizable).await {
@@ -488,7 +488,7 @@ async fn read_across_elections(node: &Node) -> Option<View> {
             {
                 sleep(ELECTION_POLL_INTERVAL).await;
             }
-            confirmed => return confirmed.ok(),
+            confirmed => return confirmed,
         }
     }
 }

@@ -31,6 +31,7 @@ pub(super) fn run(verb: &AccessVerb, global: &Global, ui: Ui) -> Result<(), Erro
     let open = || {
         let (mut session, ..) = open_session(global, ui, &runtime, true)?;
         session.client.refuse_stale_data();
+        session.client.allow_change_of_node();
         Ok::<_, Error>(session)
     };
 

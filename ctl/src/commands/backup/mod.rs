@@ -336,13 +336,18 @@ async fn restore_file_at_leader(
     // A pipe cannot be read again.
     let repeats_max = if file.is_file() { UPLOAD_REPEATS_MAX } else { 0 };
     for _ in 0..repeats_max {
+        let address = session.client.address();
         match restore_file(&mut session, file, message.clone()).await {
-            Err(error) if error.is(Code::FollowerWriteRejected) => {
-                print_status("the leader has changed, and nothing was restored: starting again")?;
-                session.client.switch_to_leader().await?;
+            Err(error) if error.is(Code::FollowerWriteRejected) => session.client.switch_to_leader().await?,
+            // The leader may have stopped.
+            Err(error) if matches!(error, Error::Unreachable(_)) || error.is(Code::EngineWorkerClosed) => {
+                if session.client.switch_to_leader().await.is_err() || session.client.address() == address {
+                    return Err(error);
+                }
             }
             restored => return restored,
         }
+        print_status("the leader has changed, and nothing was restored: starting again")?;
     }
     restore_file(&mut session, file, message).await
 }

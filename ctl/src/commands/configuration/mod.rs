@@ -25,7 +25,11 @@ use crate::output::{Ui, can_ask};
 /// Runs a verb. Its files are read and its options are checked before the user is asked for a password.
 pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let open = |global: &Global| Ok::<_, Error>(open_session(global, ui, &runtime, true)?.0);
+    let open = |global: &Global| {
+        let (mut session, ..) = open_session(global, ui, &runtime, true)?;
+        session.client.allow_change_of_node();
+        Ok::<_, Error>(session)
+    };
     let open_for = |execution: &Execution| {
         // With the id of a plan, the user has seen the changes already.
         if !execution.plan && execution.expect.is_none() {
