@@ -1,14 +1,18 @@
 //! Clients do not notice a restart of the leader or a transfer, and a joining node outlasts a failover.
 
+use std::io::Write as _;
+use std::process::{ChildStdin, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::timeouts::NO_ELECTIONS;
 use vaylix_testkit::wire::set_command;
-use vaylix_testkit::{Link, Party, control, ctl};
+use vaylix_testkit::{Link, Party, control, ctl, scratch, skip};
 
 use crate::support::{Cluster, FAST_ELECTIONS, SLOW_ELECTIONS, free_port, until};
 
@@ -60,6 +64,14 @@ fn ctl_writer(endpoints: String, arguments: &'static [&'static str]) -> Writer<'
     })
 }
 
+/// The value of `--endpoint` for all nodes.
+fn endpoints_from(cluster: &Cluster, first: usize) -> String {
+    let others = (0..cluster.len()).filter(|other| *other != first);
+    let endpoints =
+        [first].into_iter().chain(others).map(|node| ctl::admin_address(cluster.server(node).unwrap()));
+    endpoints.collect::<Vec<_>>().join(",")
+}
+
 /// Writers for all listeners of a node. `SRV-037` is no failure, because it says that nothing was written.
 fn writers_at(cluster: &Cluster, node: usize) -> Vec<Writer<'static>> {
     let server = cluster.server(node).unwrap();
@@ -91,10 +103,7 @@ fn writers_at(cluster: &Cluster, node: usize) -> Vec<Writer<'static>> {
         }
     };
 
-    let others = (0..cluster.len()).filter(|other| *other != node);
-    let endpoints =
-        [node].into_iter().chain(others).map(|node| ctl::admin_address(cluster.server(node).unwrap()));
-    let command = ctl_writer(endpoints.collect::<Vec<_>>().join(","), &["key", "put", "ctl", "v"]);
+    let command = ctl_writer(endpoints_from(cluster, node), &["key", "put", "ctl", "v"]);
     vec![Box::new(data_plane), Box::new(etcd), Box::new(http), command]
 }
 
@@ -125,8 +134,12 @@ fn vaylixctl_waits_out_a_transfer() {
     let (leader, followers) = cluster.roles();
     let endpoint = ctl::admin_address(cluster.server(leader).unwrap());
 
-    let commands: [&[&str]; 3] =
-        [&["key", "put", "k", "v"], &["key", "get", "k"], &["prefix", "set", "shop/"]];
+    let commands: [&[&str]; 4] = [
+        &["key", "put", "k", "v"],
+        &["key", "get", "k"],
+        &["prefix", "set", "shop/"],
+        &["backup", "save", "-"],
+    ];
     let writers = commands.map(|arguments| ctl_writer(endpoint.clone(), arguments)).into();
     expect_no_failure(writers, || {
         ctl::ctl(&endpoint, &["leader", "transfer", &cluster.nodes[followers[0]].name, "--yes"]).ok();
@@ -134,8 +147,132 @@ fn vaylixctl_waits_out_a_transfer() {
 }
 
 #[test]
+fn membership_changes_wait_out_transfers() {
+    // With more than three voters, a transfer waits for the leader's lease, which is minutes long here.
+    let mut cluster = Cluster::start_with_proxies(2, &[]);
+    cluster.network().set_between_nodes(DISTANCE);
+    let endpoints = endpoints_from(&cluster, 0);
+    let new = cluster.add_unlisted("n3");
+    cluster.nodes[new].start();
+
+    let address = cluster.nodes[new].address.to_string();
+    let add_and_remove = || {
+        for arguments in [["member", "add", "n3", &address], ["member", "remove", "n3", "--yes"]] {
+            // A removal is refused if the membership has changed since its plan.
+            let outcome = until("a current plan", || {
+                Some(ctl::ctl(&endpoints, &arguments))
+                    .filter(|done| !done.stderr.contains("review the new plan"))
+            });
+            match outcome {
+                done if done.status == 0 => {}
+                failed => return Err(format!("vaylixctl {arguments:?}: {failed:?}")),
+            }
+        }
+        Ok(())
+    };
+    expect_no_failure(vec![Box::new(add_and_remove)], || {
+        for name in ["n2", "n1", "n2", "n1"] {
+            // So is a transfer.
+            let transfer = || ctl::ctl(&endpoints, &["leader", "transfer", name, "--yes"]).status == 0;
+            until("a transfer", || transfer().then_some(()));
+        }
+    });
+}
+
+/// Runs `vaylixctl` at a terminal, where it asks before it changes something.
+fn at_terminal(endpoints: &str, arguments: &[&str]) -> Process {
+    let command = ctl::program(endpoints, arguments);
+    let words = [command.get_program()].into_iter().chain(command.get_args());
+    let line: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
+
+    let mut script = isolated("script");
+    script.args(["--quiet", "--return", "--command", &line.join(" "), "/dev/null"]).stdin(Stdio::piped());
+    script.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    Process::spawn(script).unwrap()
+}
+
+#[track_caller]
+fn await_line(terminal: &Process, text: &str) {
+    let mut lines = Vec::new();
+    while !lines.last().is_some_and(|line: &String| line.contains(text)) {
+        lines.push(terminal.next_line().unwrap().unwrap_or_else(|| panic!("no {text:?} in {lines:?}")));
+    }
+}
+
+/// Waits for the question, which discards earlier input. It ends no line, but the terminal's echo of Ctrl-R does.
+fn await_question(terminal: &Process, keyboard: &mut ChildStdin) {
+    let (asked, is_asked) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while is_asked.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+                keyboard.write_all(b"\x12").unwrap();
+            }
+        });
+        let _asked = asked;
+        await_line(terminal, "[y/N]");
+    });
+}
+
+#[test]
+fn a_command_continues_at_another_endpoint_when_its_node_stops() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.set("shop/a", b"v");
+    let leader = cluster.leader();
+    let mut terminal =
+        at_terminal(&endpoints_from(&cluster, leader), &["key", "delete", "--prefix", "shop/"]);
+    let mut keyboard = terminal.take_stdin().unwrap();
+    await_question(&terminal, &mut keyboard);
+
+    cluster.nodes[leader].stop();
+    writeln!(keyboard, "y").unwrap();
+    await_line(&terminal, "deleted");
+    assert_eq!(terminal.wait().unwrap().code(), Some(0));
+    assert_eq!(cluster.call_leader(&Command::Get { key: "shop/a".into() }), Reply::NotFound);
+}
+
+#[test]
+fn the_restore_of_a_file_starts_again_after_a_transfer_and_after_a_stop_of_the_leader() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[]);
+    let (first, followers) = cluster.roles();
+    let endpoints = endpoints_from(&cluster, first);
+    let dir = scratch::directory().unwrap();
+    let file = dir.path().join("backup").display().to_string();
+    cluster.set("k", b"saved");
+    ctl::ctl(&endpoints, &["backup", "save", &file]).ok();
+    cluster.set("k", b"later");
+
+    let mut terminal = at_terminal(&endpoints, &["backup", "restore", "--file", &file]);
+    let mut keyboard = terminal.take_stdin().unwrap();
+    await_question(&terminal, &mut keyboard);
+    ctl::ctl(&endpoints, &["leader", "transfer", &cluster.nodes[followers[0]].name, "--yes"]).ok();
+    writeln!(keyboard, "y").unwrap();
+    await_line(&terminal, "starting again");
+
+    await_question(&terminal, &mut keyboard);
+    cluster.nodes[followers[0]].stop();
+    writeln!(keyboard, "y").unwrap();
+    await_line(&terminal, "starting again");
+
+    await_question(&terminal, &mut keyboard);
+    writeln!(keyboard, "y").unwrap();
+    await_line(&terminal, "1 entry restored");
+    assert_eq!(terminal.wait().unwrap().code(), Some(0));
+    cluster.nodes[first].expect("k", b"saved");
+}
+
+#[test]
 fn a_node_without_a_quorum_tells_vaylixctl_not_to_wait() {
     let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    for line in ["prefix set flags/ --flags shop", "flag create search"] {
+        ctl::run(cluster.server(0).unwrap(), line).ok();
+    }
+    ctl::run(cluster.server(0).unwrap(), "flag get search").ok();
     cluster.kill(1);
     cluster.kill(2);
     let refused = until("the node has given up on an election", || {
@@ -143,6 +280,13 @@ fn a_node_without_a_quorum_tells_vaylixctl_not_to_wait() {
         put.stderr.contains("has had no leader for").then_some(put)
     });
     refused.fails(1, &["SRV-037"]);
+
+    // This change begins with a read, which a former leader refuses with `SRV-036` instead.
+    let switch = ctl::run(cluster.server(0).unwrap(), "flag on search");
+    assert!(
+        ["has had no leader for", "SRV-036"].iter().any(|text| switch.stderr.contains(text)),
+        "{switch:?}"
+    );
 }
 
 #[test]
