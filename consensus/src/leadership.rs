@@ -111,8 +111,8 @@ pub(crate) struct LeadershipState {
     write_pauses: watch::Sender<usize>,
     /// Held from the last check of `write_pauses` until openraft has the entry.
     proposing: tokio::sync::Mutex<()>,
-    /// Shared while a membership entry is being committed, which can take a second entry.
-    changing_membership: tokio::sync::RwLock<()>,
+    /// The number of [`MembershipChange`] guards.
+    membership_changes: watch::Sender<usize>,
     pub(crate) log_time: LogTime,
     /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
@@ -126,6 +126,15 @@ pub(crate) struct WritePause<'a>(&'a LeadershipState);
 impl Drop for WritePause<'_> {
     fn drop(&mut self) {
         self.0.write_pauses.send_modify(|pauses| *pauses -= 1);
+    }
+}
+
+/// Keeps a leadership transfer waiting until it is dropped, because a change of membership takes several entries.
+pub(crate) struct MembershipChange<'a>(&'a LeadershipState);
+
+impl Drop for MembershipChange<'_> {
+    fn drop(&mut self) {
+        self.0.membership_changes.send_modify(|count| *count -= 1);
     }
 }
 
@@ -423,13 +432,16 @@ impl LeadershipState {
     /// Returns when openraft has every entry that was allowed before writes were paused.
     pub(crate) async fn wait_for_allowed_entries(&self) {
         drop(self.proposing.lock().await);
-        drop(self.changing_membership.write().await);
+        let mut changes = self.membership_changes.subscribe();
+        changes.wait_for(|count| *count == 0).await.expect("the sender lives as long as `self`");
     }
 
-    /// Returns when no leadership transfer is in progress. The next one waits until the guard is dropped.
-    pub(crate) async fn begin_membership_change(&self) -> tokio::sync::RwLockReadGuard<'_, ()> {
-        let _allowed = self.wait_until_writable().await;
-        self.changing_membership.read().await
+    /// Returns when no leadership transfer is in progress, or at once within a change that has begun.
+    pub(crate) async fn begin_membership_change(&self) -> MembershipChange<'_> {
+        let has_begun = *self.membership_changes.borrow() > 0;
+        let _allowed = if has_begun { None } else { Some(self.wait_until_writable().await) };
+        self.membership_changes.send_modify(|count| *count += 1);
+        MembershipChange(self)
     }
 
     /// Returns when no leadership transfer is in progress, usually at once. The guard allows one entry: drop

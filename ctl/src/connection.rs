@@ -24,7 +24,9 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::health::health_client::HealthClient;
-use vaylix_admin_proto::v1::{GetStatusRequest, LoginRequest, LogoutRequest, PageRequest};
+use vaylix_admin_proto::v1::{
+    GetStatusRequest, LoginRequest, LogoutRequest, Member, NodeStatus, PageRequest,
+};
 use vaylix_admin_proto::{EncodedMessages, ServerStreaming, Unary};
 use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
@@ -58,6 +60,8 @@ const NEW_KEY_PAUSE: Duration = Duration::from_secs(1);
 /// Longer than a transfer of leadership, which gives up after three seconds.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
+/// A member that has been silent for this long takes no part in an election.
+const DOWN_AFTER_MS: u64 = 2_000;
 /// The maximum size of a page.
 pub(crate) const PAGE_SIZE: u32 = 1000;
 /// A server checks a password only after it has read the request, so it takes larger ones only with a token.
@@ -561,10 +565,11 @@ impl Client {
 
             // The user may lack the permission for the status, or no node may lead.
             let status = follower.call(Kind::READ, GetStatusRequest::default()).await;
-            let has_status = status.is_ok();
-            let named = status.ok().and_then(|answer| answer.status?.leader).map(|leader| leader.name);
+            let status = status.ok().and_then(|answer| answer.status);
+            let may_change = status.as_ref().is_some_and(may_have_quorum);
+            let named = status.and_then(|status| status.leader).map(|leader| leader.name);
             let is_settled = named.is_some() && named == named_before;
-            if !has_status || is_settled || Instant::now() >= deadline {
+            if !may_change || is_settled || Instant::now() >= deadline {
                 let hint = named.map(|name| format!(". The leader is {name}")).unwrap_or_default();
                 return Err(Error::Local(format!("{NO_LEADER_ENDPOINT}{hint}")));
             }
@@ -633,6 +638,13 @@ impl Client {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether enough voters for an election have responded to this node or its leader lately.
+fn may_have_quorum(status: &NodeStatus) -> bool {
+    let is_down = |member: &Member| member.silence_ms.is_some_and(|silence_ms| silence_ms >= DOWN_AFTER_MS);
+    let voters = status.members.iter().filter(|member| member.voter && !is_down(member));
+    voters.count() >= status.quorum_size as usize
 }
 
 /// Whether the node has executed nothing, and another node or a later attempt may.

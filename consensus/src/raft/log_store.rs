@@ -40,8 +40,8 @@ use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX, PIPELINED_APPEND_BYTES_MAX};
 use crate::raft::cluster::replication::PeerReplicators;
 
-/// The pause before a vote that could not be written is written again.
-const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause before a write that the disk has refused is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The log store. Clones share the log and the vote; openraft holds one for writing and one per reader.
 #[derive(Clone)]
@@ -65,8 +65,8 @@ struct Shared {
     leadership_state: Arc<LeadershipState>,
     /// The replicators of the peers, on a cluster member.
     replicators: OnceLock<Arc<PeerReplicators>>,
-    /// Why the vote could not be stored. openraft keeps only the text of the error.
-    vote_error: Mutex<Option<vaylix_engine::StorageError>>,
+    /// Why a write that openraft needs has failed for good. openraft keeps only the text of the error.
+    write_error: Mutex<Option<vaylix_engine::StorageError>>,
     /// For openraft the log begins after this record: something before it is damaged.
     unknown_up_to: Option<RecordId>,
     /// The log ids of entries that openraft asks for one by one while it starts. `None` once it has started.
@@ -93,7 +93,7 @@ impl LogStore {
             is_retired: AtomicBool::new(false),
             leadership_state,
             replicators: OnceLock::new(),
-            vote_error: Mutex::default(),
+            write_error: Mutex::default(),
             unknown_up_to: found.unknown_up_to,
             unread: Mutex::new(Some(found.unread.clone())),
         };
@@ -139,9 +139,21 @@ impl LogStore {
         self.wal.purged().into_iter().chain(self.shared.unknown_up_to).max_by_key(index)
     }
 
-    /// Why the vote could not be stored, if that is why openraft stopped.
-    pub(crate) fn take_vote_error(&self) -> Option<vaylix_engine::StorageError> {
-        self.shared.vote_error.lock().take()
+    /// The error of the disk, if that is why openraft stopped.
+    pub(crate) fn take_write_error(&self) -> Option<vaylix_engine::StorageError> {
+        self.shared.write_error.lock().take()
+    }
+
+    /// Pauses before a write that openraft needs is repeated: openraft would stop on a failure, and a node that waits
+    /// has promised nothing yet. Returns the error if it is final, as any is while the node starts or stops.
+    async fn pause_after(&self, error: EngineError) -> io::Result<()> {
+        if !error.is_transient() || !self.shared.leadership_state.is_serving() {
+            let reported = io::Error::other(error.to_string());
+            *self.shared.write_error.lock() = Some(error);
+            return Err(reported);
+        }
+        sleep(RETRY_INTERVAL).await;
+        Ok(())
     }
 
     /// Writes the unchanged vote again, encrypted under the active storage key. Blocks until it is durable.
@@ -176,7 +188,7 @@ impl LogStore {
     /// unchanged vote, because no other write may be due for a long time.
     pub(crate) async fn wait_until_vote_is_writable(&self) {
         while self.shared.leadership_state.readiness.has_vote_write_failed() {
-            sleep(VOTE_RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
             let rewrite = self.change_vote(|store, hard_state| store.write_vote(hard_state, hard_state.vote));
             if let Err(error) = rewrite.await {
                 return tracing::debug!(%error, "the vote was not written again");
@@ -430,15 +442,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             store.write_vote(hard_state, Some(vote))
         };
 
-        // openraft would stop on a failure, and a node that waits has promised nothing yet. While the node starts or
-        // stops, a failure is final.
         while let Err(error) = self.change_vote(save).await? {
-            if !error.is_transient() || !self.shared.leadership_state.is_serving() {
-                let reported = io::Error::other(error.to_string());
-                *self.shared.vote_error.lock() = Some(error);
-                return Err(storage_error::write_vote(reported));
-            }
-            sleep(VOTE_RETRY_INTERVAL).await;
+            self.pause_after(error).await.map_err(storage_error::write_vote)?;
         }
         Ok(())
     }
@@ -498,14 +503,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if self.member_state().is_some_and(|state| state.damaged_log.up_to() >= up_to.index) {
             return Ok(());
         }
-        self.blocking(move |store| match store.wal.purge_to(up_to) {
-            // openraft stops on a failure. Entries that stay are not read again, and the next purge deletes them.
-            Err(error) if error.is_transient() => {
+
+        let mut has_failed = false;
+        while let Err(error) = self.blocking(move |store| Ok(store.wal.purge_to(up_to))).await? {
+            if error.is_transient() && !std::mem::replace(&mut has_failed, true) {
                 tracing::warn!(%error, "log purge failed; will retry");
-                Ok(())
             }
-            purged => purged.map_err(storage_error::write_logs),
-        })
-        .await
+            // Entries that stay are not read again, and the next purge deletes them. But after a snapshot from the
+            // leader the log may end earlier, and then only this purge lets the next entry continue it.
+            let is_continued = self.wal.last_id().is_some_and(|last| last.index >= up_to.index);
+            if error.is_transient() && is_continued {
+                break;
+            }
+            self.pause_after(error).await.map_err(storage_error::write_logs)?;
+        }
+        Ok(())
     }
 }

@@ -89,13 +89,11 @@ pub(crate) async fn start(
         log_store.set_replicators(peers.clone());
     }
     let network = peers.clone();
-    let raft =
-        Raft::new(node, raft_config, network, log_store.clone(), state_machine).await.map_err(consensus)?;
+    let or_disk_error = |error| log_store.take_write_error().map_or(error, StartError::Storage);
+    let raft = Raft::new(node, raft_config, network, log_store.clone(), state_machine).await;
+    let raft = raft.map_err(consensus).map_err(or_disk_error)?;
     log_store.return_full_entries();
-    let elected = elect_single_node(&raft, node, &applied_state, config);
-    if let Err(error) = elected.await {
-        return Err(log_store.take_vote_error().map_or(error, StartError::Storage));
-    }
+    elect_single_node(&raft, node, &applied_state, config).await.map_err(or_disk_error)?;
     // Until here a failed sync is a failed start.
     dir.on_failed_sync(config.wal.on_fatal.clone());
     recovery.duration = started_at.elapsed();

@@ -14,7 +14,7 @@ use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
 use crate::output::print_status;
 use crate::password;
 use crate::render::table::{fields, table};
-use crate::render::{or_none, time, yes_or_no};
+use crate::render::{escaped, or_none, time, yes_or_no};
 use crate::settings::Login;
 
 /// Servers that support this feature level ask all members for their sessions.
@@ -246,8 +246,10 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
             session.change(RevokePermissionRequest { role: role.clone(), grant }, &text).await?;
             repeat_for_programs(&session, removed.is_empty(), &text)?;
             // A grant on a wider pattern still allows what the removed one did.
-            let others: Vec<_> =
-                others.iter().map(|grant| format!("{} on {}", grant.permission, grant.pattern)).collect();
+            let others: Vec<_> = others
+                .iter()
+                .map(|grant| format!("{} on {}", grant.permission, escaped(&grant.pattern)))
+                .collect();
             if !others.is_empty() {
                 print_status(&format!("role {role} still has {}", others.join(", ")))?;
             }

@@ -158,12 +158,7 @@ fn membership_changes_wait_out_transfers() {
     let address = cluster.nodes[new].address.to_string();
     let add_and_remove = || {
         for arguments in [["member", "add", "n3", &address], ["member", "remove", "n3", "--yes"]] {
-            // A removal is refused if the membership has changed since its plan.
-            let outcome = until("a current plan", || {
-                Some(ctl::ctl(&endpoints, &arguments))
-                    .filter(|done| !done.stderr.contains("review the new plan"))
-            });
-            match outcome {
+            match ctl::ctl(&endpoints, &arguments) {
                 done if done.status == 0 => {}
                 failed => return Err(format!("vaylixctl {arguments:?}: {failed:?}")),
             }
@@ -172,7 +167,7 @@ fn membership_changes_wait_out_transfers() {
     };
     expect_no_failure(vec![Box::new(add_and_remove)], || {
         for name in ["n2", "n1", "n2", "n1"] {
-            // So is a transfer.
+            // A transfer is refused if the membership has changed since its plan.
             let transfer = || ctl::ctl(&endpoints, &["leader", "transfer", name, "--yes"]).status == 0;
             until("a transfer", || transfer().then_some(()));
         }
@@ -289,8 +284,8 @@ fn a_node_without_a_quorum_tells_vaylixctl_not_to_wait() {
     );
 }
 
-#[test]
-fn a_joining_node_whose_addition_is_lost_asks_the_next_leader() {
+/// Starts a fourth node, which only a leader that is cut off adds. Returns when the other nodes have a new leader.
+fn lose_addition() -> (Cluster, usize) {
     // The first leader keeps its leadership while it is cut off.
     let flags = |node| if node == 0 { NO_ELECTIONS } else { SLOW_ELECTIONS }.map(str::to_owned).into();
     let mut cluster = Cluster::start_each(3, &flags);
@@ -316,6 +311,28 @@ fn a_joining_node_whose_addition_is_lost_asks_the_next_leader() {
     until("another node leads", || {
         [1, 2].into_iter().find(|node| cluster.nodes[*node].health()["role"] == "leader")
     });
+    (cluster, new)
+}
+
+/// The new leader cannot tell this from a node that was removed while it was down.
+#[test]
+fn a_node_that_starts_with_a_log_does_not_ask_to_join() {
+    let (mut cluster, new) = lose_addition();
+    let has_logged = |cluster: &mut Cluster, text| cluster.log(new).iter().any(|line| line.contains(text));
+    if !has_logged(&mut cluster, "following leader") {
+        return println!("the first leader has refused the node, so it has no log");
+    }
+    until("it has the log", || cluster.nodes[new].try_login());
+    cluster.kill(new);
+    cluster.network().heal();
+    cluster.nodes[new].start();
+    until("it says that it is no member", || has_logged(&mut cluster, "was removed").then_some(()));
+    assert_eq!(cluster.nodes[cluster.leader()].entries(&Command::ShowCluster)["member_count"], "3");
+}
+
+#[test]
+fn a_joining_node_whose_addition_is_lost_asks_the_next_leader() {
+    let (mut cluster, new) = lose_addition();
     cluster.network().heal();
     until("the new node has a vote", || {
         (cluster.nodes[new].try_login()?.entries(&Command::Health).ok()?["reason"] == "none").then_some(())

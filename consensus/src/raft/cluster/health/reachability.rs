@@ -57,12 +57,12 @@ impl Link {
 impl Health {
     pub(crate) fn link(&self) -> Link {
         let (polled_leader, link) = *self.link.lock();
-        if link == Link::LeftOut {
-            // The node soon forgets a leader that it does not hear, so only a message ends this state before the next poll.
-            return if self.local.has_heard_leader(self.left_out_after()) { Link::Works } else { link };
-        }
+        // After a start the silence counts from then, because the leader's report is about the time before.
+        let is_silent = || self.local.state.contact.last().elapsed() >= self.left_out_after();
         match self.local.leader() {
-            leader if leader == polled_leader => link,
+            // The node soon forgets a leader that it does not hear, so only a message ends this state before the next poll.
+            _ if link == Link::LeftOut && is_silent() => link,
+            leader if leader == polled_leader && link != Link::LeftOut => link,
             Some(_) => Link::Works,
             None => Link::Unknown,
         }

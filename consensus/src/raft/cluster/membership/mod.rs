@@ -60,8 +60,8 @@ pub(crate) struct Membership {
     /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
     has_founding_file: AtomicBool,
-    /// Whether the leader that this node followed has removed it. A later leader could not tell.
-    is_removal_certain: AtomicBool,
+    /// Whether this process has started without a log, and has not found since that it was removed.
+    is_joining: AtomicBool,
     delay: BootstrapDelay,
 }
 
@@ -79,6 +79,7 @@ impl Membership {
             || local.config.founding_file.is_some()
             || origin.as_ref().is_some_and(|origin| origin.restores);
         let delay = BootstrapDelay::new(if needs_no_delay { Duration::ZERO } else { bootstrap_delay });
+        let is_joining = AtomicBool::new(local.config.joins && !local.is_initialized());
 
         Arc::new(Self {
             local,
@@ -89,7 +90,7 @@ impl Membership {
             lock: tokio::sync::Mutex::default(),
             survivor: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
-            is_removal_certain: AtomicBool::new(false),
+            is_joining,
             delay,
         })
     }
@@ -323,6 +324,8 @@ impl Membership {
         }
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
+        // The test write changes the version of the membership, so the caller could not repeat this at another leader.
+        let _before_transfer = self.local.state.begin_membership_change().await;
         let Some(listed) = self.peers.member(node) else { return Ok(()) };
         let change = if listed.voter {
             self.ensure_quorum_without(&[node]).await?;

@@ -2,7 +2,7 @@
 //!
 //! Either the node was removed, or the entry that added it was lost with an earlier leader. A removed node stays out,
 //! and the other one asks again. An addition can be lost only before the node has become a voter, and only in a change
-//! of leader.
+//! of leader. A node that has started with a log may have been removed while it was down, so it does not ask.
 
 use std::sync::atomic::Ordering;
 
@@ -39,7 +39,6 @@ impl Membership {
 
         let has_changed = state.set_removed(leader.is_some());
         let Some((leader, info)) = leader else {
-            self.is_removal_certain.store(false, Ordering::Release);
             if has_changed {
                 tracing::info!("this node is a cluster member again");
             }
@@ -74,9 +73,10 @@ impl Membership {
         // A leader of an earlier release reports no term, and would refuse.
         let Some(term) = leader.term else { return false };
         if !may_have_lost_addition(&own, term) {
-            self.is_removal_certain.store(true, Ordering::Release);
+            // A later leader could not tell that the node was removed.
+            self.is_joining.store(false, Ordering::Release);
         }
-        self.local.config.joins && !self.is_removal_certain.load(Ordering::Acquire)
+        self.is_joining.load(Ordering::Acquire)
     }
 
     /// Asks the other members for the current leader. Returns it with its own response.

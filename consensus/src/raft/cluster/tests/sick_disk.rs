@@ -1,11 +1,11 @@
-//! A node that cannot store its vote delays no election.
+//! A node whose disk refuses writes delays no election, and goes on when the disk works again.
 
 use openraft::Vote;
 use openraft::raft::VoteRequest;
 use tokio::time::{sleep, timeout};
 
 use super::injected_faults::request_vote;
-use super::trio::{ENDLESS, HASTY, PATIENCE, Trio, until};
+use super::trio::{CALM, ENDLESS, HASTY, PATIENCE, Trio, set, until};
 use crate::Obstacle;
 
 /// No election timeout ends here, so the test hangs if a healthy node ever waits for the sick one.
@@ -14,7 +14,7 @@ async fn a_candidate_that_cannot_store_its_vote_asks_for_no_other() {
     let mut trio = Trio::start([ENDLESS; 3]).await;
     let [sick, healthy] = [1, 2];
     trio.await_applied(0).await;
-    let obstacle = trio.obstruct_vote(sick);
+    let obstacle = trio.obstruct_file(sick, "vote.bin");
     let leader = trio.rpc_handler(0).identity();
     let voter = trio.rpc_handler(healthy);
     let vote_before = voter.0.local.state.last_vote();
@@ -71,7 +71,7 @@ async fn a_vote_that_is_granted_again_does_not_restart_the_election_timeout() {
 #[tokio::test]
 async fn a_target_that_cannot_store_its_vote_refuses_the_transfer_until_it_can() {
     let trio = Trio::start([ENDLESS; 3]).await;
-    let obstacle = trio.obstruct_vote(1);
+    let obstacle = trio.obstruct_file(1, "vote.bin");
     let term = trio.node(0).status().term;
 
     let refusal = trio.node(0).transfer(Some("n1")).await.unwrap_err().to_string();
@@ -95,4 +95,27 @@ async fn a_vote_whose_write_hangs_counts_as_a_failing_disk() {
     until("the node names its disk", || (obstacle() == Some(Obstacle::DiskFailing)).then_some(())).await;
     drop(write);
     assert_eq!(obstacle(), None);
+}
+
+/// The entries after a snapshot do not continue the old log, so none can be appended until that log is purged.
+#[tokio::test]
+async fn a_follower_that_cannot_purge_its_log_after_a_snapshot_waits_for_its_disk() {
+    let mut trio = Trio::start([CALM, CALM, HASTY]).await;
+    trio.await_applied(0).await;
+    trio.crash(2);
+    for _ in 0..12 {
+        trio.propose(0, set("k", vec![7; 500_000])).await.unwrap();
+    }
+    trio.node(0).snapshot().await.unwrap();
+    trio.starve(2);
+    trio.start_node(2).await;
+    let obstacle = trio.obstruct_file(2, "wal/origin.bin");
+    trio.heal();
+    trio.await_applied(0).await;
+
+    until("it has caught up", || (!trio.node(2).is_stalled()).then_some(())).await;
+    trio.propose(0, set("k", "after")).await.unwrap();
+    until("it waits for its disk", || trio.node(2).is_stalled().then_some(())).await;
+    obstacle.remove();
+    trio.await_applied(0).await;
 }

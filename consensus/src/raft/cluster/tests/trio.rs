@@ -240,9 +240,9 @@ impl Trio {
         Obstacle(paths)
     }
 
-    /// Makes every write of the node's vote fail.
-    pub(super) fn obstruct_vote(&self, node: usize) -> Obstacle {
-        let path = self.dirs[node].path().join("vote.bin.tmp");
+    /// Makes every replacement of this file of the node fail, such as `vote.bin`.
+    pub(super) fn obstruct_file(&self, node: usize, name: &str) -> Obstacle {
+        let path = self.dirs[node].path().join(format!("{name}.tmp"));
         std::fs::create_dir(&path).unwrap();
         Obstacle(vec![path])
     }
