@@ -104,7 +104,8 @@ fn health_is_checked_listed_and_watched_to_the_end() {
 
 #[test]
 fn the_status_has_role_quorum_and_disk_metrics() {
-    let server = Server::start(&["--node-id", "here"]).unwrap();
+    // A sync in memory can take less than the microsecond that the status counts in.
+    let server = Server::start_on_disk(&["--node-id", "here"]).unwrap();
     run(async {
         let mut client = ClusterServiceClient::new(channel(admin_address(&server)).await);
         let answer = client.get_status(by_admin(GetStatusRequest::default())).await.unwrap().into_inner();

@@ -60,7 +60,7 @@ fn a_full_follower_sends_its_clients_away_without_waiting_for_a_timeout() {
     let full = cluster.followers()[0];
     stop_and_move(&mut cluster.nodes[full], &mount);
     cluster.nodes[full].start();
-    cluster.settle();
+    until("the follower is ready", || (cluster.nodes[full].health()["ready"] == "true").then_some(()));
     let mut watcher = patient_watch(cluster.nodes[full].address, None);
 
     let mut writes = (0..).map(|number| set_command(&format!("k{number}"), noise(200_000, number)));

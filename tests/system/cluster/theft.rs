@@ -126,13 +126,15 @@ fn sessions_and_exports_work_as_far_as_members_respond() {
 
     // Without a leader, an export cannot check its placeholders, and keeps them.
     hosts[0].ctl(&["prefix", "set", "shop/", "--secret", "k"]).unwrap();
-    hosts[0].ctl(&["key", "put", "shop/pool", "20"]).unwrap();
+    let put = hosts[0].ctl(&["key", "put", "shop/pool", "20", "--json"]).unwrap();
+    let revision = serde_json::from_str::<Value>(&put).unwrap()["revision"].as_str().unwrap().to_owned();
     until("the follower has the key", || hosts[1].ctl(&["key", "get", "shop/pool"]).ok());
     hosts[0].server = None;
     let file = hosts[1].file("shop.yaml");
     fs::write(&file, "pool: 10\nk: ${K}\n").unwrap();
     let export =
         ["key", "export", "--prefix", "shop/", "--replace", "--skip-secrets", "--to", file.to_str().unwrap()];
-    hosts[1].ctl(&export).unwrap();
+    // The present keys come from a watch, which a node without a leader soon refuses.
+    hosts[1].ctl(&[&export[..], &["--at", &revision]].concat()).unwrap();
     assert_eq!(hosts[1].text("shop.yaml"), "pool: 20\nk: ${K}\n");
 }
