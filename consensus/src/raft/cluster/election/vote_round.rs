@@ -81,7 +81,11 @@ impl Election {
 
         self.replication.replicators().votes.term.store(vote.leader_id.term, Ordering::Release);
         let (is_stored, responses) = tokio::join!(store, self.collect_votes(&membership, &request));
-        let Some(responses) = responses.filter(|_| is_stored && !has_other_leader()) else { return Ok(()) };
+        let Some(responses) = responses else { return Ok(()) };
+        if !is_stored || has_other_leader() {
+            return Ok(());
+        }
+
         *self.replication.replicators().votes.round.lock() = Some((request, responses));
         self.local.raft.trigger().elect().await?;
         // openraft ignores the trigger while it leads, and it may have won an older election during this round.

@@ -171,7 +171,8 @@ mod tests {
             let heard =
                 [(1, None), (2, Some(own_silence_ms)), (3, Some(other_silence_ms))].map(contact).into();
             let info = NodeInfo { node: 1, leader, heard, ..NodeInfo::default() };
-            let (silent_after, recently) = (Duration::from_secs(1), Duration::from_millis(200));
+            let silent_after = Duration::from_secs(1);
+            let recently = Duration::from_millis(200);
             let is_left_out = leaves_out(&info, 2, silent_after, recently, |nodes| nodes.len() >= 2);
             assert_eq!(is_left_out, expected, "{leader:?}, {own_silence_ms} ms, {other_silence_ms} ms");
         }

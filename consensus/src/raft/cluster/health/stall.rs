@@ -240,7 +240,8 @@ mod tests {
         let is_stalled_after = |indexes: &[(u64, u64)]| {
             let mut progress = Progress::default();
             let elapsed = Duration::from_secs(1);
-            let (limit, idle_limit) = (elapsed * 20, elapsed * FULL_FOLLOWER_STALLED_AFTER);
+            let limit = elapsed * 20;
+            let idle_limit = elapsed * FULL_FOLLOWER_STALLED_AFTER;
             for &(applied, committed) in indexes {
                 progress.observe(&Observation {
                     applied,

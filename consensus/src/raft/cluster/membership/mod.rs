@@ -337,8 +337,9 @@ impl Membership {
         self.commit_membership(change, false).await
     }
 
-    /// Adds a node that asks to join. A node with a log must be a member already, or have [lost its addition](removal),
-    /// so a removed node stays out. A recovered cluster also accepts a [former] member that it still expects, because a removal ends that.
+    /// Adds a node that asks to join. A node with a log must be a member already, or have
+    /// [lost its addition](removal), so a removed node stays out. A recovered cluster also accepts a [former]
+    /// member that it still expects, because a removal ends that.
     pub(crate) async fn admit(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
         let _guard = self.lock_membership().await?;
