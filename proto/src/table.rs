@@ -873,6 +873,7 @@ operations! {
     ShowSettings "SHOW_SETTINGS" shows(Everywhere(Permission::Admin));
     ListSessions "LIST_SESSIONS" shows(Everywhere(Permission::UserAdmin));
     EndSessions "END_SESSIONS" acts(Permission::UserAdmin).in_maintenance();
+    LimitUser "LIMIT_USER" acts(Permission::Admin).in_maintenance();
     Logout "LOGOUT" shows(Login);
     // The commands of these names need a password.
     CreateUser "CREATE_USER" Opcode::CreateUser.rules();
