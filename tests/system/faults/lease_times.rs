@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Has a node log its counts and renewals.
 pub(crate) const FLAGS: [&str; 3] = ["--log-format", "json", "RUST_LOG=server.leases=trace"];
 
-/// The bounds of `docs/reference/coordination.md`: how late the leader proposes an end,
+/// The bounds of `docs/coordination.md`: how late the leader proposes an end,
 /// and how much of its own pause it counts.
 const LATE_MS_MAX: u64 = 500;
 const PAUSE_MS_MAX: u64 = 250;

@@ -15,7 +15,10 @@ fn output(program: &Program, arguments: &[&str]) -> (String, bool) {
 fn append(page: &mut String, program: &Program, name: &str, words: &[&str]) {
     let (help, has_succeeded) = output(program, &[words, &["--help"]].concat());
     assert!(has_succeeded, "{words:?}: {help}");
-    let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    let mut lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    if name == "vaylixctl" && !words.is_empty() {
+        lines = without_common_lines(&lines);
+    }
     let level = if words.len() < 2 { "##" } else { "###" };
     let title = [&[name], words].concat().join(" ");
     let (text, tables) =
@@ -27,6 +30,30 @@ fn append(page: &mut String, program: &Program, name: &str, words: &[&str]) {
             append(page, program, name, &[words, &[command]].concat());
         }
     }
+}
+
+/// The help of a subcommand of `vaylixctl`, without the lines that every subcommand has.
+fn without_common_lines<'a>(lines: &[&'a str]) -> Vec<&'a str> {
+    let is_common = |line: &str| {
+        let words: Vec<_> = line.split_whitespace().collect();
+        matches!(
+            words[..],
+            ["-h,", "--help", "Print", "help"]
+                | ["-V,", "--version", "Print", "version"]
+                | ["help", "Print", "this", "message", ..]
+                | ["`vaylixctl", "--help`", "lists", ..]
+        )
+    };
+    let mut kept = Vec::new();
+    for paragraph in lines.split(|line| line.is_empty()) {
+        let own: Vec<_> = paragraph.iter().copied().filter(|line| !is_common(line)).collect();
+        if !matches!(own[..], [] | ["Options:"]) {
+            kept.extend(own);
+            kept.push("");
+        }
+    }
+    kept.pop();
+    kept
 }
 
 /// The help of the server without its groups of settings, and a table for each group.
@@ -78,7 +105,8 @@ fn the_references_are_the_help_of_the_programs() {
             "vaylixctl.md",
             &binary::CTL,
             "vaylixctl",
-            "# vaylixctl commands\n\nThe [vaylixctl guide](../vaylixctl.md) explains authentication, contexts and scripting.",
+            "# vaylixctl commands\n\nThe [vaylixctl guide](../vaylixctl.md) explains authentication, contexts and scripting. \
+             Every command also accepts `--help` and the global options.",
         ),
         (
             "vaylix-client.md",
