@@ -55,8 +55,11 @@ const LOG_EXCESS_PART: u64 = 2;
 /// disk space allows for.
 const USUAL_SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// A snapshot is due when costly entries have taken this long since the last one.
+/// A snapshot of the usual size is due when costly entries have taken this long since the last one.
 const SLOW_APPLY_MS_MAX: u64 = 30_000;
+
+/// A node that has more committed entries left to apply is catching up. A busy node lags by one window.
+const BUSY_LAG_MAX: u64 = 2 * crate::limits::WINDOW_ENTRIES_MAX as u64;
 
 pub(crate) struct AppliedState {
     core: Mutex<Core>,
@@ -405,11 +408,39 @@ impl AppliedState {
 
     /// Whether enough has been applied since the stored snapshot to take the next one.
     pub(crate) fn is_snapshot_due(&self) -> bool {
-        // Small entries can be costly, and each start applies them again.
-        let is_slow = self.slow_apply_ms.load(Ordering::Relaxed) >= SLOW_APPLY_MS_MAX;
+        let log_bytes = self.log_bytes_since_snapshot().saturating_sub(self.deferred_log_bytes());
+        log_bytes >= self.due_log_bytes() || self.is_replay_slow() && self.log_bytes_max != u64::MAX
+    }
+
+    /// The part of the log since the last snapshot that does not count towards the next one for now.
+    fn deferred_log_bytes(&self) -> u64 {
         // A snapshot cannot shrink the log of a restore in progress: it would only write the staged keys again.
-        let log_bytes = self.log_bytes_since_snapshot().saturating_sub(self.reader.staged_bytes());
-        log_bytes >= self.due_log_bytes() || is_slow && self.log_bytes_max != u64::MAX
+        let staged_bytes = self.reader.staged_bytes();
+        let lag = self.leadership_state.commit_index().saturating_sub(self.applied_record_index());
+        if lag <= BUSY_LAG_MAX {
+            return staged_bytes;
+        }
+
+        // The same holds for the keys that a node adds while it catches up. Other log still counts: there
+        // the snapshots are smaller than the log, and the recovery window needs them as starting points.
+        staged_bytes + self.expected_snapshot_growth()
+    }
+
+    /// How much larger than the stored snapshot the next one will be, if its keys compress equally well. 0
+    /// without a stored snapshot.
+    fn expected_snapshot_growth(&self) -> u64 {
+        let stored = self.stored.lock();
+        let Some(Stored { info, .. }) = &*stored else { return 0 };
+        let compressed_bytes = info.size_bytes.min(info.plain_bytes);
+        let expected_bytes = scale(self.reader.key_bytes(), compressed_bytes, info.plain_bytes.max(1));
+        expected_bytes.saturating_sub(info.size_bytes)
+    }
+
+    /// Whether a start would take long to apply the log again. Small entries can be costly.
+    fn is_replay_slow(&self) -> bool {
+        // Loading a large state takes long anyway, and a snapshot of it saves less than it costs.
+        let ms_max = scale_to_snapshot(SLOW_APPLY_MS_MAX, self.reader.key_bytes());
+        self.slow_apply_ms.load(Ordering::Relaxed) >= ms_max && self.reader.staged_bytes() == 0
     }
 
     /// How much the writing of a snapshot is throttled, from 1 to 0: less, the more the log has grown beyond the size
@@ -427,7 +458,7 @@ impl AppliedState {
     }
 
     fn due_log_bytes(&self) -> u64 {
-        due_log_bytes(self.log_bytes_max, self.stored_bytes())
+        scale_to_snapshot(self.log_bytes_max, self.stored_bytes())
     }
 
     /// The last record that the snapshot on disk covers; 0 without one.
@@ -745,10 +776,15 @@ fn record_index(meta: &Meta) -> u64 {
     codec::record_index(meta.last_log_id)
 }
 
-/// The bytes of log at which the successor of a snapshot of `stored_bytes` is due.
-fn due_log_bytes(configured: u64, stored_bytes: u64) -> u64 {
-    let scaled = u128::from(configured) * u128::from(stored_bytes) / u128::from(USUAL_SNAPSHOT_BYTES_MAX);
-    u64::try_from(scaled).unwrap_or(u64::MAX).max(configured)
+/// Raises a threshold for snapshots of the usual size in proportion to a larger one.
+fn scale_to_snapshot(threshold: u64, snapshot_bytes: u64) -> u64 {
+    scale(threshold, snapshot_bytes, USUAL_SNAPSHOT_BYTES_MAX).max(threshold)
+}
+
+/// Multiplies by a fraction, and saturates.
+fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator);
+    u64::try_from(scaled).unwrap_or(u64::MAX)
 }
 
 /// See [`AppliedState::throttle_factor`].

@@ -40,6 +40,7 @@ pub(super) struct Shared {
     pub(super) rebuilt_revision: AtomicU64,
     /// The earliest deadline of all entries; `u64::MAX` if none has one.
     pub(super) first_deadline_ms: AtomicU64,
+    key_bytes: AtomicU64,
     staged_bytes: AtomicU64,
     staged_count: AtomicU64,
 }
@@ -57,6 +58,7 @@ impl Shared {
             revision: AtomicU64::new(view.revision),
             rebuilt_revision: AtomicU64::new(view.rebuilt_revision()),
             first_deadline_ms: AtomicU64::new(view.first_deadline_ms().unwrap_or(u64::MAX)),
+            key_bytes: AtomicU64::new(view.key_bytes()),
             staged_bytes: AtomicU64::new(view.staged_bytes()),
             staged_count: AtomicU64::new(staged_count(&view)),
             view: Mutex::new(view),
@@ -77,6 +79,7 @@ impl Shared {
         self.access_revision.store(view.access_revision, Ordering::Release);
         self.level.store(view.level.get(), Ordering::Release);
         self.revision.store(view.revision, Ordering::Release);
+        self.key_bytes.store(view.key_bytes(), Ordering::Release);
         self.staged_bytes.store(view.staged_bytes(), Ordering::Release);
         self.staged_count.store(staged_count(view), Ordering::Release);
         // The old value is freed after the lock is released.
@@ -149,6 +152,12 @@ impl Reader {
     #[must_use]
     pub fn access_revision(&self) -> u64 {
         self.0.access_revision.load(Ordering::Acquire)
+    }
+
+    /// [`StateView::key_bytes`] after the last batch.
+    #[must_use]
+    pub fn key_bytes(&self) -> u64 {
+        self.0.key_bytes.load(Ordering::Acquire)
     }
 
     /// The memory of the keys that a restore in progress has staged; 0 if there is none.

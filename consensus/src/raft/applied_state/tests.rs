@@ -205,6 +205,62 @@ fn no_snapshot_is_due_for_the_log_of_a_restore_until_that_has_ended() {
 }
 
 #[test]
+fn costly_entries_make_no_snapshot_due_until_a_restore_has_ended() {
+    let mut node = TestNode::new();
+    node.applied_state.log_bytes_max = 1 << 20;
+    node.apply(&[bootstrap(), set(1, "a")]);
+    assert!(!node.applied_state.is_snapshot_due());
+    node.applied_state.slow_apply_ms.store(SLOW_APPLY_MS_MAX, Ordering::Relaxed);
+    assert!(node.applied_state.is_snapshot_due());
+
+    let staged = RestoreEntry { key: "k".into(), value: b"v".into(), expires_at_ms: None, version: 1 };
+    let part = Op::RestorePart { restore: 1, part: 0, entries: vec![staged], remaining: 0 };
+    node.apply(&[entry(2, vec![part])]);
+    assert!(!node.applied_state.is_snapshot_due());
+    node.apply(&[entry(3, vec![Op::RestoreCommit { restore: 1, parts: 1 }])]);
+    assert!(node.applied_state.is_snapshot_due());
+}
+
+/// A node with a snapshot of the first value, which has applied the others and lacks many more entries.
+fn catching_up(keys: [&'static str; 5], value_of: fn(u64) -> String) -> TestNode {
+    let mut node = TestNode::new();
+    node.applied_state.log_bytes_max = 25_000;
+    node.applied_state.leadership_state.advance_commit_index(6 + BUSY_LAG_MAX + 1);
+    node.apply(&[bootstrap(), set_key(1, keys[0], &value_of(1))]);
+    node.applied_state.store(&node.applied_state.view().unwrap(), || ()).unwrap();
+    for (key, index) in keys[1..].iter().zip(2..) {
+        node.apply(&[set_key(index, key, &value_of(index))]);
+    }
+    assert!(node.applied_state.log_bytes_since_snapshot() > node.applied_state.log_bytes_max);
+    node
+}
+
+/// 10,000 characters that hardly compress.
+fn noise(mut seed: u64) -> String {
+    let next = || {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(seed.to_be_bytes()[0] >> 1)
+    };
+    std::iter::repeat_with(next).take(10_000).collect()
+}
+
+#[test]
+fn new_keys_make_no_snapshot_due_until_a_node_has_caught_up() {
+    let node = catching_up(["a", "b", "c", "d", "e"], noise);
+    assert!(!node.applied_state.is_snapshot_due());
+    node.apply(&[entry(6, Vec::new())]);
+    assert!(node.applied_state.is_snapshot_due());
+}
+
+#[test]
+fn a_node_that_catches_up_takes_the_snapshots_that_are_smaller_than_their_log() {
+    let overwritten = catching_up(["a"; 5], noise);
+    assert!(overwritten.applied_state.is_snapshot_due());
+    let compressible = catching_up(["a", "b", "c", "d", "e"], |_| "x".repeat(10_000));
+    assert!(compressible.applied_state.is_snapshot_due());
+}
+
+#[test]
 fn an_outgoing_snapshot_stays_the_same_until_it_has_arrived_or_is_of_no_use() {
     let node = TestNode::new();
     assert!(node.applied_state.outgoing_snapshot(0).is_none(), "there is nothing");
@@ -244,10 +300,10 @@ fn the_snapshots_of_a_growing_state_take_bytes_in_proportion_to_it() {
     let mut state_bytes = 0;
     let mut written_bytes = 0;
     while state_bytes < 30 << 30 {
-        state_bytes += super::due_log_bytes(crate::limits::SNAPSHOT_LOG_BYTES_DEFAULT, state_bytes);
+        state_bytes += super::scale_to_snapshot(crate::limits::SNAPSHOT_LOG_BYTES_DEFAULT, state_bytes);
         written_bytes += state_bytes;
     }
     assert!(written_bytes < 5 * state_bytes, "{written_bytes} bytes for a state of {state_bytes}");
-    assert_eq!(super::due_log_bytes(1000, 300 << 20), 1000, "a usual state keeps the setting");
-    assert_eq!(super::due_log_bytes(u64::MAX, 30 << 30), u64::MAX, "never stays never");
+    assert_eq!(super::scale_to_snapshot(1000, 300 << 20), 1000, "a usual state keeps the setting");
+    assert_eq!(super::scale_to_snapshot(u64::MAX, 30 << 30), u64::MAX, "never stays never");
 }
