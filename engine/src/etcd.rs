@@ -16,6 +16,7 @@ pub use answer::{Answer, KeyValue, Refusal};
 use crate::feature_level::FeatureLevel;
 use crate::key::{Key, is_binary};
 use crate::op::Relation;
+use crate::shared_bytes;
 
 /// How deeply transactions may nest, the outermost one included. The libraries for protobuf and JSON read
 /// little more.
@@ -197,8 +198,10 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
     /// The key.
+    #[serde(deserialize_with = "shared_bytes::deserialize")]
     pub key: Key,
     /// Its value; none keeps that of the key, which must exist.
+    #[serde(default, deserialize_with = "shared_bytes::deserialize_optional")]
     pub value: Option<Bytes>,
     /// Its lease, or 0 for no lease; none keeps that of the key, which must exist.
     pub lease: Option<u64>,

@@ -36,6 +36,7 @@ pub mod scrub;
 mod sealed_file;
 pub mod sequence;
 pub mod set_aside;
+pub mod shared_bytes;
 pub mod snapshot;
 pub mod state;
 #[cfg(test)]

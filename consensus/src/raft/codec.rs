@@ -17,6 +17,7 @@ use bytes::Bytes;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, StoredMembership, Vote};
 use vaylix_engine::op::{Batch, DecodeError, announced_op_count};
 use vaylix_engine::sequence::Sequence;
+use vaylix_engine::shared_bytes;
 use vaylix_engine::wal::{Record, RecordId};
 
 use super::applied_state::Meta;
@@ -139,18 +140,22 @@ pub(crate) fn batch(entry: &Entry) -> Result<Option<Batch<'_>>, BadRecord> {
     let EntryPayload::Normal(body) = &entry.payload else { return Ok(None) };
     let index = sequence(entry.log_id.index).get();
     let (_kind, batch) = body.bytes.split_first().ok_or(BadRecord::Empty(index))?;
-    Batch::decode(batch).map(Some).map_err(|source| BadRecord::Batch { index, source })
+    decode_batch(index, &body.bytes, batch).map(Some)
 }
 
 /// What a record does to the state; none for records without operations. Everything in it is checked.
 pub(crate) fn record_batch(record: &Record) -> Result<Option<Batch<'_>>, BadRecord> {
     let index = record.id.index;
     match record.body.split_first() {
-        Some((&KIND_BATCH, batch)) => {
-            Batch::decode(batch).map(Some).map_err(|source| BadRecord::Batch { index, source })
-        }
+        Some((&KIND_BATCH, batch)) => decode_batch(index, &record.body, batch).map(Some),
         _ => to_entry(record.clone()).map(|_| None),
     }
+}
+
+/// `batch` is a part of `body`, whose memory its keys and values share.
+fn decode_batch<'b>(index: u64, body: &Bytes, batch: &'b [u8]) -> Result<Batch<'b>, BadRecord> {
+    let decoded = shared_bytes::with_source(body, || Batch::decode(batch));
+    decoded.map_err(|source| BadRecord::Batch { index, source })
 }
 
 /// The metadata of a snapshot. Snapshots at the same log position are equal, so the position serves as the

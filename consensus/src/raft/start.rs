@@ -376,18 +376,20 @@ fn replay(
     }
     let mut next = applied + 1;
     let mut progress = Progress::entries("replaying the log", (last + 1).saturating_sub(next)).on(tracker);
-    while next <= last {
-        for record in wal.read(next, last + 1, LOG_READ_BYTES_MAX)? {
-            let entry = codec::to_entry(record).map_err(|error| unreadable(dir, error))?;
-            if next > committed && !applied_state.is_sole_voter_for(&entry) {
-                return Ok(());
+    wal.read_ahead(next..last + 1, LOG_READ_BYTES_MAX, |pieces| {
+        for records in pieces {
+            for record in records? {
+                let entry = codec::to_entry(record).map_err(|error| unreadable(dir, error))?;
+                if next > committed && !applied_state.is_sole_voter_for(&entry) {
+                    return Ok(());
+                }
+                next = codec::sequence(entry.log_id.index).next().get();
+                applied_state.apply(&entry).map_err(|error| unreadable(dir, error))?;
             }
-            next = codec::sequence(entry.log_id.index).next().get();
-            applied_state.apply(&entry).map_err(|error| unreadable(dir, error))?;
+            progress.reach(next - 1 - applied);
         }
-        progress.reach(next - 1 - applied);
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// The entry up to which the log must be applied before users and permissions are current; `None` if they are

@@ -67,6 +67,7 @@ pub(crate) struct EntryBody {
     /// the log can index by time without decoding.
     pub(crate) time_ms: u64,
     /// The record body as [`codec`](super::codec) lays it out.
+    #[serde(deserialize_with = "vaylix_engine::shared_bytes::deserialize")]
     pub(crate) bytes: Bytes,
 }
 

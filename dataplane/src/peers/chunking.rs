@@ -22,6 +22,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 const DISTANT_COMPRESSION_BYTES_MIN: usize = 256 << 10;
 const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(5);
 
+/// The most that is reserved for a message because an earlier one was as long.
+const RESERVED_BYTES_MAX: usize = 6 * CHUNK_BYTES;
+
 const LAST: u8 = 0;
 const MORE: u8 = 1;
 
@@ -86,6 +89,9 @@ pub(super) fn put_answer(
 #[derive(Default)]
 pub(super) struct Reassembler {
     partial: Option<(RequestId, BytesMut)>,
+    /// The length of the last message that had several chunks. A node that catches up gets many of the same
+    /// length, and a buffer that grows by doubling would copy each of them once more.
+    previous_len: usize,
 }
 
 /// The chunks do not form a message.
@@ -106,7 +112,7 @@ impl Reassembler {
         drop(payload.split_to(1));
         let mut message = match self.partial.take() {
             None if flag == LAST => return Ok(Some(payload)),
-            None => BytesMut::new(),
+            None => BytesMut::with_capacity(self.previous_len.min(RESERVED_BYTES_MAX) + payload.len()),
             Some((partial_id, _)) if partial_id != id => return Err(ChunkError::Mixed),
             Some((_, message)) => message,
         };
@@ -115,7 +121,10 @@ impl Reassembler {
         }
         message.put_slice(&payload);
         match flag {
-            LAST => Ok(Some(message.freeze())),
+            LAST => {
+                self.previous_len = message.len();
+                Ok(Some(message.freeze()))
+            }
             MORE => {
                 self.partial = Some((id, message));
                 Ok(None)

@@ -160,7 +160,7 @@ impl Log {
         self.segments.iter().any(|segment| Arc::ptr_eq(&segment.key, key) && segment.path == path)
     }
 
-    /// Reads the records from `from` to before `to_exclusive`, until their bodies exceed `bytes_max`, but at least one
+    /// Reads the records from `from` to before `to_exclusive`, up to about `bytes_max` of bodies, but at least one
     /// if there is one. `log` is called again for each part, so that it is not locked while the disk is read.
     pub(super) fn read_pieces<L: std::ops::Deref<Target = Self>>(
         log: impl Fn() -> L,
@@ -174,6 +174,7 @@ impl Log {
         while from < to_exclusive && (out.is_empty() || bytes < bytes_max) {
             let wanted = bytes_max - bytes.min(bytes_max);
             let source = log().source(from, to_exclusive, wanted);
+            let mut segment_last = None;
             let records = match source {
                 None => break,
                 Some(Source::Memory(records)) => records,
@@ -183,6 +184,7 @@ impl Log {
                         continue;
                     }
                     let Location { path, key, start, last, from_frame, end } = location;
+                    segment_last = Some(last);
                     let reader = SegmentReader { file: file?, path, key, start, last, from_frame, end };
                     scan::read(reader, from..to_exclusive, wanted)?
                 }
@@ -191,6 +193,10 @@ impl Log {
             from = last.id.index + 1;
             bytes += records.iter().map(|record| record.body.len()).sum::<usize>();
             out.extend(records);
+            // A read that has ended within its segment has found that no more fits.
+            if segment_last >= Some(from) {
+                break;
+            }
         }
         Ok(out)
     }

@@ -42,6 +42,7 @@ mod name;
 mod newest_marker;
 mod outline;
 mod preallocation;
+mod prefetch;
 mod purge_marker;
 mod read_only;
 mod record;
@@ -402,7 +403,7 @@ impl Wal {
         self.0.shared.state.lock().log.recent(from, to_exclusive, bytes_max)
     }
 
-    /// Reads the records from `from` to before `to_exclusive`, until their bodies exceed `bytes_max`, but at least one
+    /// Reads the records from `from` to before `to_exclusive`, up to about `bytes_max` of bodies, but at least one
     /// if there is one. Purged records and those after the end are left out.
     ///
     /// # Errors

@@ -107,7 +107,7 @@ impl ReadOnlyLog {
         })
     }
 
-    /// Reads the records from `from` to before `to_exclusive`, until their bodies exceed `bytes_max`, but at least one
+    /// Reads the records from `from` to before `to_exclusive`, up to about `bytes_max` of bodies, but at least one
     /// if there is one. Purged records and those after the end are left out.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Reads segments and verifies every byte of them.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::ops::{ControlFlow, Range};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -13,13 +13,16 @@ use super::frame;
 use super::header::{Header, SegmentKey};
 use super::record::{Record, RecordId};
 use super::recovery::FoundSegment;
-use super::sector::{self, SECTOR_BYTES, Sector};
+use super::sector::{self, PAYLOAD_BYTES, SECTOR_BYTES, Sector};
 use crate::disk::{Disk, file_len};
 use crate::error::{Result, StorageError, failed_to};
 use crate::progress::Progress;
 
 const READ_BYTES: usize = 256 << 10;
 const RESERVED_SECTORS_MAX: u32 = 16 << 10;
+/// A read ends before a larger frame of which it could return only a part. The next read would have to decrypt
+/// that frame again.
+const SPLIT_FRAME_BYTES_MAX: usize = 256 << 10;
 /// The minimum distance between frames whose positions are remembered.
 const POSITION_STRIDE_BYTES: u64 = 64 << 10;
 pub(super) const FIRST_FRAME: u64 = SECTOR_BYTES as u64;
@@ -451,6 +454,16 @@ impl<'a> Sectors<'a> {
         Ok(filled)
     }
 
+    /// About how many bytes of records the frame has that begins here. 0 if that cannot be told: reading the
+    /// frame then reports why.
+    fn peek_frame_bytes(&mut self, seed: u32) -> usize {
+        let first = self.reader.fill_buf().ok().and_then(<[u8]>::first_chunk);
+        match first.map(|bytes| sector::read(bytes, seed)) {
+            Some(Sector::Intact(position, _)) => PAYLOAD_BYTES.saturating_mul(position.parts as usize),
+            _ => 0,
+        }
+    }
+
     /// Reads and decodes frame `ordinal`, which must begin here. The inner error is that of [`Self::read_frame`].
     fn read_records(&mut self, ordinal: u32, key: &SegmentKey) -> Result<Result<Vec<Record>>> {
         let (path, offset) = (self.path, self.offset);
@@ -555,7 +568,8 @@ pub(super) struct SegmentReader {
     pub(super) end: u64,
 }
 
-/// Reads the records of a segment that are in `range`, until their bodies exceed `bytes_max`, but at least one.
+/// Reads the records of a segment that are in `range`, until their bodies exceed `bytes_max` or the next
+/// large frame would, but at least one.
 pub(super) fn read(segment: SegmentReader, range: Range<u64>, bytes_max: usize) -> Result<Vec<Record>> {
     let from_frame = segment.from_frame.map_or_else(|| find_frame(&segment, range.start), Ok)?;
     let SegmentReader { file, ref path, ref key, last, end, .. } = segment;
@@ -566,6 +580,13 @@ pub(super) fn read(segment: SegmentReader, range: Range<u64>, bytes_max: usize) 
     let mut bytes = 0;
     let mut next = from_frame.index;
     while sectors.offset < end && next < range.end {
+        if !out.is_empty() {
+            let frame_bytes = sectors.peek_frame_bytes(key.seed);
+            let would_split = frame_bytes > SPLIT_FRAME_BYTES_MAX.max(bytes_max.saturating_sub(bytes));
+            if bytes >= bytes_max || would_split {
+                return Ok(out);
+            }
+        }
         let records = sectors.read_records(ordinal, key)??;
         for record in records {
             next = record.id.index + 1;

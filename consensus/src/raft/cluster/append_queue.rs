@@ -7,12 +7,13 @@
 use bytes::Bytes;
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::mpsc;
+use vaylix_engine::shared_bytes;
 use vaylix_proto::ErrorReply;
 
 use super::peers::{decode, encode};
 use super::replication::AppendRequest;
 use super::rpc_handler::RpcHandler;
-use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
+use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::raft::codec;
 use crate::transport::{NodeIdentity, PeerCall};
 
@@ -52,7 +53,7 @@ async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Re
         let mut run: Vec<(AppendRequest, Respond)> = Vec::new();
         let mut whole: Option<AppendRequest> = None;
         for (body, respond) in arrived.drain(..) {
-            let request: AppendRequest = match decode(&body) {
+            let request = match decode_append(&body) {
                 Ok(request) => request,
                 Err(malformed) => {
                     respond(Err(malformed));
@@ -69,6 +70,16 @@ async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Re
         if let Some(complete) = whole {
             answer(&handler, &caller, complete, run).await;
         }
+    }
+}
+
+/// The log keeps its newest entries in memory. Those of a short message are copied, or they would keep the
+/// connection's whole buffer there. A long message has a buffer of its own.
+fn decode_append(body: &Bytes) -> Result<AppendRequest, ErrorReply> {
+    if body.len() > PARALLEL_APPEND_BYTES_MAX {
+        shared_bytes::with_source(body, || decode(body))
+    } else {
+        decode(body)
     }
 }
 

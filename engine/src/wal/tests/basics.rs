@@ -89,6 +89,39 @@ fn old_records_leave_memory_and_are_read_from_disk() {
 }
 
 #[test]
+fn a_read_ends_before_a_large_frame_that_it_would_split() {
+    let mut fixture = Fixture::new();
+    fixture.config.tail_bytes_max = 0;
+    fixture.config.segment_size_bytes = 0;
+    let log = fixture.open();
+    for first in [1, 4, 7] {
+        log.append((first..first + 3).map(|index| record(index, 100_000)).collect());
+    }
+    let last_read = |from, bytes_max| log.wal.read(from, 10, bytes_max).unwrap().last().unwrap().id.index;
+
+    assert_eq!(last_read(2, 300_000), 3);
+    assert_eq!(last_read(2, 550_000), 6);
+    assert_eq!(last_read(4, 100_000), 4, "the first frame is split");
+    assert_eq!(last_read(1, usize::MAX), 9);
+}
+
+#[test]
+fn reading_ahead_returns_the_records_in_order_and_can_be_left_early() {
+    let fixture = Fixture::new();
+    let log = fixture.open();
+    log.append(records(1..=9));
+    let read = |range, pieces_max| {
+        let take = |pieces: &mut dyn Iterator<Item = _>| pieces.take(pieces_max).collect();
+        let pieces: Vec<Vec<Record>> = log.wal.read_ahead(range, 80, take).unwrap();
+        pieces.concat()
+    };
+
+    assert_eq!(read(2..8, usize::MAX), records(2..=7));
+    assert_eq!(read(5..u64::MAX, usize::MAX), records(5..=9));
+    assert_eq!(read(1..10, 1), records(1..=2));
+}
+
+#[test]
 fn a_record_larger_than_a_segment_gets_one_of_its_own() {
     let fixture = Fixture::new();
     let log = fixture.open();

@@ -53,6 +53,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(320);
 /// speed.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1 << 20;
 
+/// The most that the fields of an append take, and those of each batch in it besides its bytes.
+const FIELDS_BYTES_MAX: usize = 256;
+
 /// Counters of AppendEntries requests since the start.
 #[derive(Debug, Default)]
 pub(crate) struct AppendCounts {
@@ -157,7 +160,7 @@ impl PeerReplicators {
         }
         let leader_commit = Some(LogId::new(vote.leader_id, codec::raft_index(committed)));
         let request = AppendEntriesRequest { vote, prev_log_id: Some(previous), entries, leader_commit };
-        let body = encode(&request);
+        let body = encode_append(&request);
         let (key, count) = (AppendKey::of(&request), request.entries.len());
         for replicator in ready {
             replicator.commit_index.mark_sent(committed);
@@ -255,10 +258,10 @@ impl PeerReplicator {
         let answer = tokio::spawn(async move {
             let body = if len > PARALLEL_APPEND_BYTES_MAX {
                 // Encoding takes a while and must not block the threads that serve connections.
-                let encoded = host::blocking(move || encode(&request)).await;
+                let encoded = host::blocking(move || encode_append(&request)).await;
                 encoded.map_err(|error| NetworkError::new(&error))?
             } else {
-                encode(&request)
+                encode_append(&request)
             };
             sender.append(key, count, body, time_max).await
         });
@@ -318,6 +321,15 @@ impl PeerReplicator {
             _ => Err(NetworkError::new(&io::Error::other("Raft has failed on that node")).into()),
         }
     }
+}
+
+/// As [`encode`], into a buffer that need not grow. Each growth would copy the entries again.
+fn encode_append(request: &AppendRequest) -> Bytes {
+    let entry_bytes: usize =
+        request.entries.iter().map(|entry| FIELDS_BYTES_MAX + codec::body_len(entry)).sum();
+    let mut bytes = Vec::with_capacity(FIELDS_BYTES_MAX + entry_bytes);
+    rmp_serde::encode::write_named(&mut bytes, request).expect("encoding into memory succeeds");
+    Bytes::from(bytes)
 }
 
 fn unreachable(why: &str) -> Unreachable {
