@@ -83,8 +83,8 @@ pub use readiness::Obstacle;
 pub use repair::{REPAIR_ROUNDS_MAX, Repair, RepairListener, RepairMethod};
 pub use restore_session::RestoreSession;
 pub use status::{
-    BatchStatus, ClusterStatus, Fill, KeyStatus, LeaderReport, ListedMember, MemberRelease, MemberReport,
-    MemberStatus, PeerCounts, Phase, Recovery, RepairStatus, Role, SlowDisk, SnapshotCounts,
+    BatchStatus, ClusterStatus, Fill, KeyStatus, LeaderReport, LinkStatus, ListedMember, MemberRelease,
+    MemberReport, MemberStatus, PeerCounts, Phase, Recovery, RepairStatus, Role, SlowDisk, SnapshotCounts,
     SnapshotProgress, SnapshotStatus, StateCheckCounts, Status, SweepStatus,
 };
 /// The future of a function that is not async itself: it is compiled once, in the crate of the function, and not again in

@@ -183,6 +183,18 @@ pub struct MemberStatus {
     pub secret_count: Option<usize>,
     /// On a leader: the snapshot that it is sending to the member.
     pub snapshot_transfer: Option<SnapshotProgress>,
+    /// On a leader: what its heartbeats to the member have measured.
+    pub link: Option<LinkStatus>,
+}
+
+/// The link from a leader to a member. Heartbeats wait for no disk, so a slow disk does not affect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkStatus {
+    /// The shortest round trip of the last heartbeats; `None` before the first response.
+    pub round_trip: Option<Duration>,
+    /// Time since the first heartbeat after the member's last response. Unlike the time since that response,
+    /// it does not grow while the leader sends nothing.
+    pub unanswered_for: Duration,
 }
 
 /// How far the transfer of a snapshot is, in bytes before compression.

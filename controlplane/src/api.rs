@@ -64,7 +64,7 @@ macro_rules! operations {
 
 operations! {
     service ClusterService {
-        GET "/v1/cluster/status" [Own] => get_status(GetStatusRequest) = cluster::get_status;
+        GET "/v1/cluster/status" [Own Member] => get_status(GetStatusRequest) = cluster::get_status;
         GET "/v1/cluster/members" => list_members(ListMembersRequest) = cluster::list_members;
         POST "/v1/cluster/members" [Leader Long] => add_member(AddMemberRequest) = cluster::add_member;
         DELETE "/v1/cluster/members/{name}" [Leader Long] =>

@@ -20,6 +20,7 @@
 //! | `stream_limits` | the limits of open streams, with a share for each user |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
+//! | `recent_delays` | slow syncs and pauses of the last ten seconds |
 //! | `member_figures` | the metrics of all members |
 //! | `settings` | the settings that the server was started with |
 //! | `health` | `grpc.health.v1` |
@@ -55,6 +56,7 @@ mod pagination;
 mod permits;
 mod probes;
 mod query;
+mod recent_delays;
 mod request_metrics;
 mod server;
 mod service;

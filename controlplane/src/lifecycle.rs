@@ -8,6 +8,7 @@ use vaylix_access::{Access, Gateway, NodeHealth};
 
 use crate::handlers::Handlers;
 use crate::metrics_history::MetricsHistory;
+use crate::recent_delays::DelayHistory;
 use crate::request_metrics::RequestMetrics;
 use crate::settings::Setting;
 
@@ -46,6 +47,7 @@ struct Shared {
     request_metrics: RequestMetrics,
     settings: Vec<Setting>,
     metrics_history: MetricsHistory,
+    delay_history: DelayHistory,
     /// Known once the server is ready.
     node_id: OnceLock<String>,
 }
@@ -66,6 +68,7 @@ impl Lifecycle {
             request_metrics: RequestMetrics::default(),
             settings,
             metrics_history: MetricsHistory::default(),
+            delay_history: DelayHistory::default(),
             node_id: OnceLock::new(),
         }))
     }
@@ -115,6 +118,10 @@ impl Lifecycle {
     /// The recent history for the web console.
     pub(crate) fn metrics_history(&self) -> &MetricsHistory {
         &self.0.metrics_history
+    }
+
+    pub(crate) fn delay_history(&self) -> &DelayHistory {
+        &self.0.delay_history
     }
 
     /// The ids of this node and of its cluster; `None` before the server is ready. The second changes when the

@@ -159,7 +159,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
 /// Latencies of requests.
 fn requests(page: &mut Page, report: &MetricsReport) {
     const NAME: &str = "vaylix_request_duration_seconds";
-    page.family(NAME, "histogram", "Latency of data plane requests by class.");
+    page.family(NAME, "histogram", "Latency of requests by class, on all listeners. A forwarded request counts only on the client's node.");
     for times in &report.requests {
         page.durations(NAME, &format!("class=\"{}\"", times.class.name()), &times.durations);
     }
@@ -207,6 +207,17 @@ fn members(page: &mut Page, report: &MetricsReport) {
         if let Some(elapsed) = member.since_last_contact {
             let label = format!("{{member=\"{}\"}}", label_value(&member.name));
             page.sample("vaylix_peer_silence_seconds", &label, Page::seconds(elapsed));
+        }
+    }
+    page.family(
+        "vaylix_peer_round_trip_seconds",
+        "gauge",
+        "Shortest round trip of the last eight heartbeats to a follower (leader only).",
+    );
+    for member in followers() {
+        if let Some(round_trip) = member.link.and_then(|link| link.round_trip) {
+            let label = format!("{{member=\"{}\"}}", label_value(&member.name));
+            page.sample("vaylix_peer_round_trip_seconds", &label, Page::seconds(round_trip));
         }
     }
     page.family(

@@ -20,8 +20,8 @@ use crate::limits::{
     CONNECTION_WINDOW_BYTES, CONNECTIONS_MAX, FILES_PER_STREAM, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES,
     STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
 };
-use crate::metrics_history;
 use crate::middleware::Middleware;
+use crate::{metrics_history, recent_delays};
 
 /// The settings of a listener.
 #[derive(Clone, Debug)]
@@ -65,6 +65,7 @@ pub fn serve(
         let mut recorder = JoinSet::new();
         if matches!(settings.scope, Scope::Everything { .. }) {
             recorder.spawn(metrics_history::record_loop(lifecycle.clone()));
+            recorder.spawn(recent_delays::record_loop(lifecycle.clone()));
         }
         let listener = vaylix_http::Settings {
             tls: settings.tls.clone(),

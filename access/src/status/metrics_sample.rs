@@ -58,11 +58,17 @@ impl Reports {
             at_ms: now_ms(),
             reads: done(RequestClass::Read),
             writes: done(RequestClass::Write),
-            wal_syncs: self.gateway.node.status().wal.syncs,
+            wal_syncs: self.wal_syncs(),
             memory_bytes: resident_bytes(),
             disk_bytes: space.map(|Space { free_bytes, total_bytes }| (free_bytes, total_bytes)),
             connections: self.gateway.counters().get(Metric::ConnectionsActive),
         }
+    }
+
+    /// How long the syncs of the log have taken since the start. Does not wait.
+    #[must_use]
+    pub fn wal_syncs(&self) -> DurationHistogram {
+        self.gateway.node.status().wal.syncs
     }
 
     /// The leader as far as this node knows. Does not wait.

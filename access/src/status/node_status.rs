@@ -118,6 +118,7 @@ impl Reports {
                 matched_index: None,
                 snapshot_transfer: None,
                 since_last_contact: None,
+                link: None,
             }];
         };
         let mut members = cluster.members.clone();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use vaylix_access::convert::millis;
 use vaylix_access::{
     Caller, FeatureLevel, LeaderReport, MemberRelease, MemberReport, MemberStatus, NodeReport,
@@ -11,6 +11,7 @@ use vaylix_access::{
 use vaylix_admin_proto::v1::{self, *};
 use vaylix_proto::Command;
 
+use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::LEADER_REPORT_TIMEOUT;
@@ -28,7 +29,32 @@ pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> 
     if request.with_stopping {
         add_stopping(&mut status, &overview, &report);
     }
-    Ok(GetStatusResponse { header: header(&caller), status: Some(status) })
+    if request.with_recent_delays {
+        status.recent_delays = Some(recent_delays(&auth, &overview));
+    }
+
+    let mut response =
+        GetStatusResponse { header: header(&caller), status: Some(status), ..Default::default() };
+    if request.with_other_members && !auth.is_forwarded() {
+        let own = overview.status.identity.node;
+        let answers = ask_all(&auth, &caller, |member| (member.node != own).then_some(request)).await?;
+        response.other_members = answers.given.into_iter().map(|(_, answer)| answer).collect();
+        response.missing = answers.missing;
+    }
+    Ok(response)
+}
+
+fn recent_delays(auth: &RequestAuth, overview: &NodeReport) -> RecentDelays {
+    let link = |member: &MemberStatus| {
+        let link = member.link?;
+        Some(MemberLink {
+            node_id: member.node.to_string(),
+            round_trip_us: link.round_trip.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            unanswered_ms: millis(link.unanswered_for),
+        })
+    };
+    let delays = auth.lifecycle.delay_history().recent(Instant::now(), &overview.status.wal.syncs);
+    RecentDelays { links: overview.members.iter().filter_map(link).collect(), ..delays }
 }
 
 /// The current status, and again whenever a part of it changes that matters to an operator. The caller's permission is
@@ -314,6 +340,7 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
         feature_level: status.feature_level.get().into(),
         supported_feature_level: FeatureLevel::LATEST.get().into(),
         revision: status.revision,
+        recent_delays: None,
     }
 }
 

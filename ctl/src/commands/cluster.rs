@@ -48,7 +48,7 @@ const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY
 const WATCH_WIDTHS: [usize; 8] = [20, 8, 9, 6, 8, 5, 6, 0];
 
 pub(super) async fn status(mut session: Session) -> Result<(), Error> {
-    let request = GetStatusRequest { with_secret_counts: true, with_stopping: true };
+    let request = GetStatusRequest { with_secret_counts: true, with_stopping: true, ..Default::default() };
     let answer = session.client.call(Kind::READ, request).await?;
     let header = answer.header.clone().unwrap_or_default();
     let status = answer.status.clone().unwrap_or_default();
@@ -77,7 +77,7 @@ fn details(header: &ResponseHeader, status: &NodeStatus) -> String {
     );
     let files = format!("{}, {}, from entry {}", wal.segment_count, bytes(wal.size_bytes), wal.oldest_index);
     let syncs = format!(
-        "{} ({}), mean {} us, p99 {} us, slowest {} us",
+        "{} ({}), mean {} us, p99 {} us, slowest {} us, since startup",
         wal.sync_count, wal.sync_policy, wal.sync_mean_us, wal.sync_p99_us, wal.sync_max_us
     );
     let (since, wrapped) = (time::timestamp(key.created_at_ms), if key.wrapped { ", wrapped" } else { "" });
@@ -318,7 +318,7 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
             let answer = match session.client.call(Kind::LONG_CHANGE, message).await {
                 // A node that has forwarded the request gives a removed leader up if that is slow to answer.
                 Err(unknown @ Error::OutcomeUnknown(_)) => match get_status(&mut session.client).await {
-                    Ok(GetStatusResponse { header, status: Some(after) })
+                    Ok(GetStatusResponse { header, status: Some(after), .. })
                         if after.leader.is_some()
                             && after.members.iter().all(|member| member.name != *name) =>
                     {
@@ -394,7 +394,8 @@ pub(super) async fn transfer(mut session: Session, to: Option<&str>) -> Result<(
     let answer = match session.client.call(Kind::LONG_CHANGE, message).await {
         // A node that has forwarded the request gives the former leader up if that is slow to answer.
         Err(unknown @ Error::OutcomeUnknown(_)) => {
-            let Ok(GetStatusResponse { header, status: Some(after) }) = get_status(&mut session.client).await
+            let Ok(GetStatusResponse { header, status: Some(after), .. }) =
+                get_status(&mut session.client).await
             else {
                 return Err(unknown);
             };

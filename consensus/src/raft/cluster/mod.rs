@@ -196,6 +196,7 @@ impl Cluster {
                 is_stopping: contact.is_stopping,
                 secret_count: contact.secret_count,
                 snapshot_transfer: self.local.applied_state.sent_snapshots.progress(listed.node),
+                link: self.replication.heartbeats().link(listed.node),
                 since_last_contact: match self.local.leader() {
                     Some(_) => self.peers.table().since_last_response(listed.node),
                     None => self.peers.table().since_pre_vote(self.local.state.contact.last(), listed.node),

@@ -28,7 +28,7 @@ use crate::pace::RecentMinimum;
 use crate::raft::cluster::local::{AbortOnDrop, leads};
 use crate::raft::cluster::peers::{MemberEntry, PeerTable, RaftResponse};
 use crate::raft::{Member, codec, raft_status};
-use crate::status::PeerCounts;
+use crate::status::{LinkStatus, PeerCounts};
 use crate::transport::{Peer, PeerCall};
 
 /// The heartbeats of this node while it leads.
@@ -71,6 +71,8 @@ struct PeerHeartbeat {
     last_ack: Instant,
     /// How long the last heartbeats to the peer took.
     round_trip: RecentMinimum,
+    /// When the first heartbeat after the last acknowledgement was sent.
+    unanswered_since: Option<Instant>,
 }
 
 impl Heartbeats {
@@ -97,6 +99,13 @@ impl Heartbeats {
         self.state.lock().last_sent
     }
 
+    /// The link to a member; `None` unless this node sends it heartbeats.
+    pub(crate) fn link(&self, node: u64) -> Option<LinkStatus> {
+        let peer = *self.state.lock().peers.get(&node)?;
+        let unanswered_for = peer.unanswered_since.map_or(Duration::ZERO, |sent| sent.elapsed());
+        Some(LinkStatus { round_trip: peer.round_trip.get(), unanswered_for })
+    }
+
     /// Updates the leadership, the voters and the peers. A new leadership begins without any acknowledgement.
     fn update(&self, leadership: Option<LeaderId>, voters: Vec<BTreeSet<u64>>, peers: &BTreeSet<u64>) {
         let mut state = self.state.lock();
@@ -113,7 +122,12 @@ impl Heartbeats {
         for node in peers {
             state.peers.entry(*node).or_insert_with(|| {
                 self.peer_table.set_last_response(*node, Some(now));
-                PeerHeartbeat { read_id: 0, last_ack: now, round_trip: RecentMinimum::default() }
+                PeerHeartbeat {
+                    read_id: 0,
+                    last_ack: now,
+                    round_trip: RecentMinimum::default(),
+                    unanswered_since: None,
+                }
             });
         }
     }
@@ -134,6 +148,14 @@ impl Heartbeats {
         state.leadership == Some(leadership) && state.disk_liveness.is_some_and(|at| at.elapsed() < within)
     }
 
+    fn record_sent(&self, node: u64, sent: Instant) {
+        let mut state = self.state.lock();
+        state.last_sent = Some(sent);
+        if let Some(peer) = state.peers.get_mut(&node) {
+            peer.unanswered_since.get_or_insert(sent);
+        }
+    }
+
     fn record_ack(&self, leadership: LeaderId, node: u64, read_id: u64, sent: Instant) {
         let mut state = self.state.lock();
         if state.leadership != Some(leadership) {
@@ -144,6 +166,7 @@ impl Heartbeats {
             peer.last_ack = peer.last_ack.max(sent);
             self.peer_table.set_last_response(node, Some(Instant::now()));
             peer.round_trip.record(sent.elapsed());
+            peer.unanswered_since = None;
         }
         let read_id = state.quorum_of(|id| {
             if id == leadership.node { Some(u64::MAX) } else { state.peers.get(&id).map(|peer| peer.read_id) }
@@ -263,7 +286,7 @@ impl Replication {
             let read_id = *newest_read_id.borrow_and_update();
             let sent = Instant::now();
             if self.may_send_heartbeats(leadership) {
-                self.heartbeats.state.lock().last_sent = Some(sent);
+                self.heartbeats.record_sent(node, sent);
                 let request = self.heartbeat_for(leadership, node);
                 peer_commit.mark_sent(codec::record_index(request.leader_commit));
                 let call =
