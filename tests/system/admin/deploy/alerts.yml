@@ -565,6 +565,30 @@ tests:
             exp_annotations:
               summary: "a prefix is using 85% of its quota"
               description: "Once the quota is reached, writes that add data are rejected. Run vaylixctl usage to see the usage per prefix. See docs/limits.md, Quotas."
+  # Every tenth write of a is slow, beside many fast reads. On b, one write in a thousand is slow, and all administration.
+  - interval: 15s
+    input_series:
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="write",le="0.5"}', values: "0+90x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="write",le="2"}', values: "0+100x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="write",le="+Inf"}', values: "0+100x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="read",le="0.5"}', values: "0+90000x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="read",le="2"}', values: "0+90000x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="a",class="read",le="+Inf"}', values: "0+90000x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="write",le="0.5"}', values: "0+999x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="write",le="2"}', values: "0+1000x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="write",le="+Inf"}', values: "0+1000x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="admin",le="0.5"}', values: "0+0x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="admin",le="2"}', values: "0+10x80" }
+      - { series: 'vaylix_request_duration_seconds_bucket{job="vaylix",instance="b",class="admin",le="+Inf"}', values: "0+10x80" }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: VaylixRequestsSlow, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: VaylixRequestsSlow
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, class: write, severity: page }
+            exp_annotations:
+              summary: "99th percentile write latency on a is above 500 ms"
+              description: "Run vaylixctl top to find the user, disk or link that causes it. See docs/troubleshooting.md, Requests are slow."
   # Every tenth sync of a takes half a second; b is fast, and c writes nothing.
   - interval: 15s
     input_series:
