@@ -15,11 +15,11 @@ pub(crate) const PART_BYTES: usize = 16 << 20;
 /// The size of the parts after the store has refused one as too large.
 pub(crate) const PART_BYTES_MIN: usize = 5 << 20;
 
-/// A base is due after this many log objects, which a restore has to fetch.
-pub(crate) const BASE_AFTER_OBJECTS: u64 = 10_000;
-/// It is also due after this much log, if that is more than the last base.
+/// A base is due when the log since the last one costs a restore more than that base, and more than this.
 pub(crate) const BASE_AFTER_BYTES: u64 = 256 << 20;
-/// It is also due after this time with changes.
+/// The request for a log object costs a restore as much as these bytes. A small base is due after 10,000 objects.
+pub(crate) const OBJECT_COST_BYTES: u64 = BASE_AFTER_BYTES.div_ceil(10_000);
+/// A base is also due after this time with changes. The retention can delete only up to a base.
 pub(crate) const BASE_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Objects that are fetched at once, and their size unless the first is larger.

@@ -30,7 +30,7 @@ use crate::error::{Error, Result};
 use crate::folder::{Chain, Folder, LOG, Meta, Object, ObjectHead};
 use crate::job::Job;
 use crate::limits::{
-    BASE_AFTER_BYTES, BASE_AFTER_MS, BASE_AFTER_OBJECTS, CHECK_INTERVAL, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
+    BASE_AFTER_BYTES, BASE_AFTER_MS, CHECK_INTERVAL, LOG_BYTES_MAX, LOG_ENTRIES_MAX, OBJECT_COST_BYTES,
     PART_BYTES, PART_BYTES_MIN,
 };
 use crate::moment::{FUTURE_MS, OFFSET_IGNORED_MS, Setback, clock_offset_ms};
@@ -524,8 +524,7 @@ impl Uploader {
         let Some(base) = self.base().filter(|_| self.is_restorable()) else { return true };
         self.needs_repair
             || base.key != self.folder.archive.keys[0].id()
-            || self.log_objects >= BASE_AFTER_OBJECTS
-            || self.log_bytes > BASE_AFTER_BYTES.max(self.base_bytes)
+            || is_worth_a_base(self.log_objects, self.log_bytes, self.base_bytes)
             || index > base.last.index && now_ms.abs_diff(base.time_ms) >= BASE_AFTER_MS
     }
 
@@ -607,5 +606,25 @@ impl Uploader {
             }
         }
         self.collect_drill();
+    }
+}
+
+/// Whether a restore would spend more on this log than on loading a base of this size.
+fn is_worth_a_base(log_objects: u64, log_bytes: u64, base_bytes: u64) -> bool {
+    log_bytes.max(log_objects * OBJECT_COST_BYTES) > base_bytes.max(BASE_AFTER_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_larger_base_waits_for_more_objects() {
+        const OBJECTS_A_DAY: u64 = 86_400;
+        let is_due = |objects, base_bytes| is_worth_a_base(objects, objects * 100, base_bytes);
+        assert!(!is_due(9_999, 1_000) && is_due(10_000, 1_000));
+        assert!(!is_due(39_999, 1 << 30) && is_due(40_000, 1 << 30));
+        assert!(!is_due(OBJECTS_A_DAY, 8 << 30), "one write a second adds no base to the daily one");
+        assert!(is_worth_a_base(2_000, 9 << 30, 8 << 30), "the log is larger than the base");
     }
 }
