@@ -13,7 +13,7 @@
 //! Their plain header has the last entry and a time. Their encrypted [`Meta`] repeats the name, so that no
 //! object can stand in for another.
 
-use std::io::{self, Cursor, Read, Write};
+use std::io::{self, BufReader, Cursor, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use vaylix_engine::kek::KekId;
 use vaylix_engine::progress::Progress;
 use vaylix_engine::snapshot::object::{self, UnknownKey};
 use vaylix_engine::snapshot::{self, Head, Reader};
-use vaylix_engine::state::{StateDigest, StateView};
+use vaylix_engine::state::{DecodeError, StateDigest, StateView, UsedKeys};
 use vaylix_engine::wal::{Record, RecordId};
 use vaylix_engine::{Kek, StorageError};
 
@@ -457,14 +457,24 @@ impl Folder {
         )
     }
 
-    /// The state in a base, checked against its digest.
+    /// The state in a base, checked against its digest. With `used`, it is a partial state, and the caller
+    /// must [check](Self::check_base) the end of the object.
     pub(crate) fn load_base(
         &self,
         base: &Object,
+        used: Option<&UsedKeys>,
         progress: &mut Progress,
     ) -> Result<(StateView, ObjectHead)> {
         let (reader, head) = self.open_base(base)?;
-        let (state, _) = snapshot::read_state(reader, progress).map_err(|error| base.error(error))?;
+        let state = match used {
+            None => snapshot::read_state(reader, progress).map_err(|error| base.error(error))?.0,
+            Some(used) => {
+                StateView::decode_partial(BufReader::new(reader), used).map_err(|error| match error {
+                    DecodeError::Io(error) => base.error(error.into()),
+                    error => base.damaged(format!("is damaged ({error})")),
+                })?
+            }
+        };
         if head.contradicts(state.digest()) {
             return Err(base.damaged("contains a state that does not match its digest"));
         }

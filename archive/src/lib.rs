@@ -54,7 +54,7 @@ pub use location::{Location, parse_cluster, parse_cluster_option};
 pub use moment::{Clock, Moment};
 pub use origin::{LastWrite, NewCluster, RestoreRequest, origin_of_recovery, origin_on_disk};
 pub use recovery::RecoverySource;
-pub use restore::{Restored, Verification};
+pub use restore::{Held, Restored, Verification};
 pub use store::{Credentials, S3Settings};
 pub use survey::{Range, Survey};
 pub use vaylix_settings::timestamp::shown_time;

@@ -10,7 +10,7 @@ use vaylix_engine::content::Content as _;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
 use vaylix_engine::sequence::Sequence;
-use vaylix_engine::state::{Outcome, State, StateView};
+use vaylix_engine::state::{Outcome, State, StateView, UsedKeys};
 use vaylix_engine::wal::Record;
 use vaylix_proto::Reply;
 
@@ -31,6 +31,15 @@ pub(crate) enum Depth {
     /// Makes the same choices, but reads only the head of the base and the log objects near the wanted time. Whatever
     /// fails here fails in a full restore too. The resulting state is empty.
     DryRun,
+}
+
+/// Which keys a drill holds in memory. Either way, it reads all keys and compares the digests of the whole state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    /// All of them.
+    AllKeys,
+    /// Those that the log after the newest base uses. [`Restored::state`] lacks the others.
+    UsedKeys,
 }
 
 /// A restored state.
@@ -93,7 +102,7 @@ impl Folder {
         }
         let mut unusable = None;
         for (base, _) in bases.iter().zip(&times).rev().filter(|(_, ms)| at.is_none_or(|at| **ms <= at.ms)) {
-            let mut replay = match Replay::begin(self, base, &target, tracker) {
+            let mut replay = match Replay::begin(self, base, &target, None, tracker) {
                 Ok(replay) => replay,
                 Err(error) if error.is_of_object() => {
                     tracing::warn!(%error, "cannot use a base snapshot: trying an older one");
@@ -134,8 +143,9 @@ impl Folder {
 
     /// Inspects the objects before the newest base, from where the last drill has ended. Then restores the newest
     /// state by the longest way that proves the newest base too: from the base before it, if the log connects them.
+    /// With [`Held::UsedKeys`], it begins at the newest base, because a shorter log uses fewer keys.
     #[must_use]
-    pub fn verify(&self, tracker: &ProgressTracker) -> Verification {
+    pub fn verify(&self, held: Held, tracker: &ProgressTracker) -> Verification {
         let inspect = || {
             let earlier = self.drills(u64::MAX)?.ledger.inspection;
             loop {
@@ -149,7 +159,7 @@ impl Folder {
         };
         match inspect() {
             Ok((mut inspection, bases)) => {
-                let newest = self.verify_newest(&bases, &mut inspection, tracker);
+                let newest = self.verify_newest(&bases, held, &mut inspection, tracker);
                 Verification { newest, inspection: Some(inspection) }
             }
             Err(error) => Verification { newest: Err(error), inspection: None },
@@ -159,6 +169,7 @@ impl Folder {
     fn verify_newest(
         &self,
         bases: &[Object],
+        held: Held,
         inspection: &mut Inspection,
         tracker: &ProgressTracker,
     ) -> Result<Restored> {
@@ -169,15 +180,51 @@ impl Folder {
                 inspection.add_lost_base(newest, error);
             }
         })?;
+        if held == Held::UsedKeys {
+            return self.verify_used_keys(newest, bases, tracker);
+        }
         let is_connected = |base: &&Object| {
             let is_whole = inspection.damage_of(&base.name).is_none();
             is_whole && !head.meta.is_repair && head.meta.chain.after <= base.number
         };
         let first = older.last().filter(is_connected).unwrap_or(newest);
         let target = Target { at: None, depth: Depth::Full, setbacks: Vec::new(), mark: self.last_mark()? };
-        let mut replay = Replay::begin(self, first, &target, tracker)?;
+        let mut replay = Replay::begin(self, first, &target, None, tracker)?;
         replay.passes = Some((newest, head));
         let ended = replay.compare_passed_base().and_then(|()| replay.run(newest.number));
+        replay.finish(ended, bases, None)
+    }
+
+    /// Reads the log after `base` twice: to learn which keys it uses, and to apply it to those keys.
+    fn verify_used_keys(
+        &self,
+        base: &Object,
+        bases: &[Object],
+        tracker: &ProgressTracker,
+    ) -> Result<Restored> {
+        let mark = self.last_mark()?;
+        let target = Target { at: None, depth: Depth::DryRun, setbacks: Vec::new(), mark: mark.clone() };
+        let mut survey = Replay::begin(self, base, &target, None, tracker)?;
+        survey.used = Some(UsedKeys::default());
+        let ended = survey.run(base.number);
+        let used = survey.used.take();
+        let last_index = survey.index;
+        survey.finish(ended, bases, None)?;
+
+        let target = Target { at: None, depth: Depth::Full, setbacks: Vec::new(), mark };
+        let mut replay = Replay::begin(self, base, &target, used.as_ref(), tracker)?;
+        drop(used);
+        replay.last_index = last_index;
+        let ended = replay.run(base.number);
+        // A failed drill marks a gap in the archive, so only a restore of all keys may decide that.
+        if let Err(error) = &ended
+            && replay.has_diverged
+        {
+            return Err(Error::Refused(format!(
+                "{error}, in a drill that lacked the memory for all keys: run `vaylix archive verify` on \
+                 another machine"
+            )));
+        }
         replay.finish(ended, bases, None)
     }
 
@@ -256,6 +303,10 @@ struct Replay<'a> {
     state: State,
     /// The last applied entry.
     index: u64,
+    /// No object after this entry is applied. A partial state lacks the keys for later uploads.
+    last_index: u64,
+    /// If set, a dry run collects the keys that the log uses.
+    used: Option<UsedKeys>,
     /// The time of the last applied change, or that of the base.
     changed_ms: u64,
     target: &'a Target,
@@ -280,12 +331,13 @@ impl<'a> Replay<'a> {
         folder: &'a Folder,
         base: &'a Object,
         target: &'a Target,
+        used: Option<&UsedKeys>,
         tracker: &'a ProgressTracker,
     ) -> Result<Self> {
         let (view, head) = match target.depth {
             Depth::Full => {
                 let mut progress = Progress::bytes("loading the base snapshot", base.size_bytes).on(tracker);
-                folder.load_base(base, &mut progress)?
+                folder.load_base(base, used, &mut progress)?
             }
             Depth::DryRun => (StateView::default(), folder.head(base)?),
         };
@@ -302,6 +354,8 @@ impl<'a> Replay<'a> {
             tracker,
             state,
             index,
+            last_index: u64::MAX,
+            used: None,
             changed_ms: base_ms,
             target,
             offset_ms,
@@ -372,6 +426,9 @@ impl<'a> Replay<'a> {
                 let (batch, later) = rest.split_at(fetched_at_once(rest));
                 rest = later;
                 for (object, content) in batch.iter().zip(self.folder.fetch(batch, OBJECT_BYTES_MAX)?) {
+                    if object.number > self.last_index {
+                        return Ok(ControlFlow::Break(()));
+                    }
                     is_gap = object.number > self.index + 1;
                     if is_gap || self.apply_object(object, content)?.is_break() {
                         return Ok(ControlFlow::Break(()));
@@ -407,7 +464,10 @@ impl<'a> Replay<'a> {
 
     fn apply_record(&mut self, object: &Object, record: &Record, offset_ms: i64) -> Result<()> {
         if self.target.depth == Depth::DryRun {
-            if is_change(record) {
+            if let Ok(Some(batch)) = RaftContent.batch(record) {
+                if let Some(used) = &mut self.used {
+                    used.add(&batch);
+                }
                 self.meet_change(record, offset_ms);
             }
             self.index = record.id.index;

@@ -64,7 +64,7 @@ impl Folder {
         let mut known_index = index;
         for base in self.bases()?.iter().rev().take_while(|base| base.number > index) {
             let mut progress = Progress::bytes("reading the latest revision", base.size_bytes).on(tracker);
-            if let Some((state, _)) = unless_damaged(self.load_base(base, &mut progress))? {
+            if let Some((state, _)) = unless_damaged(self.load_base(base, None, &mut progress))? {
                 reached.push(ReachedRevision { revision: state.revision(), time_ms: base.time_ms });
                 known_index = base.number;
                 break;

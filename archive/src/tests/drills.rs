@@ -199,3 +199,32 @@ fn a_retention_that_fails_shows_until_it_succeeds() {
     node.drill();
     assert_eq!(node.archiver.status().retention_error, None);
 }
+
+#[test]
+fn a_drill_with_the_used_keys_reaches_the_digest_of_all_keys_and_finds_damage() {
+    let site = Site::new();
+    let node = site.start("a");
+    for key in ["one", "two", "three"] {
+        node.step(key);
+    }
+    let node = with_new_base(node, &[2, 1], None);
+    let before = node.step("two");
+    node.step("four");
+    let lost = node.log().pop().unwrap();
+    let state = node.step("five");
+    let verify = || node.folder.verify(Held::UsedKeys, &ProgressTracker::default()).newest;
+
+    let restored = verify().unwrap();
+    assert_eq!(restored.state.digest(), state.digest());
+    assert_eq!((restored.state.len(), restored.state.len_with_omitted()), (3, 5));
+    assert_eq!(restored.digests, 4, "those of the base and of three log objects");
+
+    fs::remove_file(site.path(&lost)).unwrap();
+    let error = verify().err().unwrap();
+    assert!(matches!(error, Error::Broken { reached_ms, .. } if reached_ms == before.time_ms()), "{error}");
+
+    let base = site.path(node.folder.bases().unwrap().last().unwrap());
+    let whole = fs::read(&base).unwrap();
+    fs::write(&base, &whole[..whole.len() - 1]).unwrap();
+    assert!(matches!(verify(), Err(Error::Damaged { .. })));
+}

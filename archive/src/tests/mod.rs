@@ -58,7 +58,7 @@ fn at(ms: Option<u64>) -> Option<Moment> {
 
 /// What `vaylix archive verify` says.
 fn verify(folder: &Folder) -> Result<Restored> {
-    let Verification { newest, inspection } = folder.verify(&ProgressTracker::default());
+    let Verification { newest, inspection } = folder.verify(Held::AllKeys, &ProgressTracker::default());
     inspection.and_then(|found| found.news()).map_or(newest, Err)
 }
 
@@ -245,7 +245,7 @@ impl Site {
         let of_drill = archive.clone().with_patience(Patience::Limited(PATIENCE));
         let driller: Driller = Arc::new(move |context| {
             let Verification { newest, inspection } =
-                of_drill.folder(context.cluster).verify(&ProgressTracker::default());
+                of_drill.folder(context.cluster).verify(Held::AllKeys, &ProgressTracker::default());
             let verdict = match newest {
                 Ok(restored) => Verdict::Passed {
                     base_index: restored.base_index,

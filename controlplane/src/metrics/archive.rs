@@ -19,7 +19,7 @@ pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &Ar
     if status.phase == Phase::Standby {
         return;
     }
-    let has_failed = status.last_drill.as_ref().is_some_and(|drill| drill.outcome == DrillOutcome::Failed);
+    let outcome = status.last_drill.as_ref().map(|drill| drill.outcome);
     for (name, help, value) in [
         (
             "vaylix_archive_lag_seconds",
@@ -44,7 +44,12 @@ pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &Ar
         (
             "vaylix_archive_drill_failed",
             "1 if the last restore drill failed or found new damage (leader only).",
-            u64::from(has_failed).to_string(),
+            u64::from(outcome == Some(DrillOutcome::Failed)).to_string(),
+        ),
+        (
+            "vaylix_archive_drill_skipped",
+            "1 if the last restore drill was skipped, for example for lack of memory (leader only).",
+            u64::from(outcome == Some(DrillOutcome::Skipped)).to_string(),
         ),
         (
             "vaylix_archive_drill_passed_timestamp_seconds",

@@ -207,14 +207,15 @@ fn low_half(len: usize) -> [u8; 4] {
 /// The number of entries in a set, and the sum of their hashes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counted {
-    len: u64,
+    pub(super) len: u64,
     sum: Sum,
 }
 
 impl Counted {
-    /// The keys of a state.
+    /// The keys of a state, including those that a partial state omits.
     pub(super) fn of(keys: &Keyspace) -> Self {
-        Self { len: keys.len() as u64, sum: keys.sum() }
+        let omitted = keys.omitted.as_ref().map(|omitted| omitted.counted).unwrap_or_default();
+        Self { len: keys.len() as u64 + omitted.len, sum: keys.sum().joined(omitted.sum) }
     }
 
     /// Adds an entry.

@@ -47,6 +47,7 @@ use super::digest::{self, Counted, Mark, StateDigest, Sum, hash_of_entry};
 use super::entry::{Attributes, Entry, KEY_BYTES_MAX};
 use super::keyspace::Keyspace;
 use super::leases::{Lease, Leases, Waiting};
+use super::partial::{Selection, UsedKeys};
 use super::past::{Past, StoredEvent};
 use super::restore::StagedRestore;
 use super::view::StateView;
@@ -150,7 +151,16 @@ impl StateView {
     /// # Errors
     /// [`DecodeError`], for anything that [`StateView::encode`] does not write.
     pub fn decode(source: impl Read) -> Result<Self, DecodeError> {
-        Self::read(source, KeyMode::Keep)
+        Self::read(source, KeyMode::Keep, None)
+    }
+
+    /// Reads and checks an image as [`decode`](Self::decode) does, but keeps only the keys that are needed to apply
+    /// the log entries in `used`. The result has the digest of the whole state, and must not serve reads.
+    ///
+    /// # Errors
+    /// As [`decode`](Self::decode).
+    pub fn decode_partial(source: impl Read, used: &UsedKeys) -> Result<Self, DecodeError> {
+        Self::read(source, KeyMode::Keep, Some(used))
     }
 
     /// Reads and checks an image as [`decode`](Self::decode) does, but keeps no keys: it needs the memory of one entry.
@@ -159,10 +169,10 @@ impl StateView {
     /// # Errors
     /// As [`decode`](Self::decode).
     pub fn check(source: impl Read) -> Result<Option<Sequence>, DecodeError> {
-        Ok(Self::read(source, KeyMode::Count)?.applied)
+        Ok(Self::read(source, KeyMode::Count, None)?.applied)
     }
 
-    fn read(source: impl Read, key_mode: KeyMode) -> Result<Self, DecodeError> {
+    fn read(source: impl Read, key_mode: KeyMode, used: Option<&UsedKeys>) -> Result<Self, DecodeError> {
         let mut image = Image::new(source);
         let (format, applied, time_ms) = image.head()?;
         let mut view = Self { applied, ..Self::default() };
@@ -192,7 +202,8 @@ impl StateView {
         if format >= FORMAT_5 {
             image.leases(&mut leases)?;
         }
-        let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases)?;
+        let selection = used.map(|used| Selection::new(used, &view));
+        let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases, selection)?;
         view.keys = keys;
         view.keys.set_base_revision(base_revision);
         view.quotas = view.stored_quotas();
@@ -211,6 +222,8 @@ impl StateView {
             }
         }
         if format == FORMAT && image.flag("invalid flag of the history")? {
+            // The history refers to keys that a partial state lacks.
+            let key_mode = if used.is_some() { KeyMode::Count } else { key_mode };
             view.past = image.past(&view, key_mode)?.map(Arc::new);
         }
         if image.array()? == *END { Ok(view) } else { Err(DecodeError::Malformed("end marker missing")) }
@@ -270,7 +283,7 @@ impl<R: Read> Image<R> {
         let restore = self.u64()?;
         let (parts, counted, touched_ms) = (self.u32()?, self.u64()?, self.u64()?);
         let mut staged = StagedRestore { parts, counted, ..StagedRestore::new(restore, touched_ms) };
-        let (keys, counted) = self.keys(staged.keys.time_ms(), key_mode, Leases::default())?;
+        let (keys, counted) = self.keys(staged.keys.time_ms(), key_mode, Leases::default(), None)?;
         staged.keys = keys;
         Ok((staged, counted))
     }
@@ -281,6 +294,7 @@ impl<R: Read> Image<R> {
         time_ms: u64,
         key_mode: KeyMode,
         leases: Leases,
+        mut selection: Option<Selection<'_>>,
     ) -> Result<(Keyspace, Counted), DecodeError> {
         let mut last: Option<Entry> = None;
         let count = self.u64()?;
@@ -293,7 +307,12 @@ impl<R: Read> Image<R> {
             Ok(entry)
         });
         if key_mode == KeyMode::Keep {
-            let keys = Keyspace::from_ascending(time_ms, leases.clone(), entries)?;
+            let kept = entries.filter(|entry| match (entry, &mut selection) {
+                (Ok(entry), Some(selection)) => selection.keep_or_count(entry),
+                _ => true,
+            });
+            let mut keys = Keyspace::from_ascending(time_ms, leases.clone(), kept)?;
+            keys.omitted = selection.map(|selection| Arc::new(selection.omitted));
             let counted = Counted::of(&keys);
             return Ok((keys, counted));
         }

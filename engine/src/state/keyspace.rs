@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
@@ -9,6 +10,7 @@ use imbl::OrdSet;
 use super::digest::{Sum, hash_of_entry};
 use super::entry::Entry;
 use super::leases::Leases;
+use super::partial::Omitted;
 use super::tree::{Builder, Tree};
 use crate::etcd::Span;
 
@@ -36,6 +38,8 @@ pub(super) struct Keyspace {
     base_revision: u64,
     /// Beside the keys, so that a transaction that fails restores both.
     pub(super) leases: Leases,
+    /// Only in a [partial state](super::partial). No method of this type counts these keys.
+    pub(super) omitted: Option<Arc<Omitted>>,
 }
 
 impl Keyspace {

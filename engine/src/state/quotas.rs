@@ -170,5 +170,6 @@ fn usage_under(keys: &Keyspace, prefix: &str) -> PrefixUsage {
     let size = keys.tree().size_under(prefix);
     let key_count = size.keys as u64;
     let content_bytes = (size.bytes + keys.leases.queued_bytes_under(prefix)) as u64;
-    PrefixUsage { key_count, bytes: content_bytes + key_count * KEY_OVERHEAD_BYTES }
+    let omitted_bytes = keys.omitted.as_ref().map_or(0, |omitted| omitted.bytes_under_quota(prefix));
+    PrefixUsage { key_count, bytes: content_bytes + key_count * KEY_OVERHEAD_BYTES + omitted_bytes }
 }

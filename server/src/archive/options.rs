@@ -251,6 +251,10 @@ pub(crate) struct Verify {
     #[arg(long, hide = true, value_parser = any::<u64>(Bytes))]
     pub(crate) drill_memory_bytes: Option<u64>,
 
+    /// Hold only the keys that the log after the newest base uses.
+    #[arg(long, hide = true, requires = "drill_memory_bytes")]
+    pub(crate) drill_used_keys: bool,
+
     #[command(flatten)]
     pub(crate) store: StoreOptions,
 }

@@ -4,7 +4,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use vaylix_archive::{Archive, DrillOutcome, Error, Patience, Restored, Survey, Verification, shown_time};
+use vaylix_archive::{
+    Archive, DrillOutcome, Error, Held, Patience, Restored, Survey, Verification, shown_time,
+};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::{Kek, dump};
 use vaylix_files::{DirectorySync, Draft, Existing};
@@ -32,9 +34,10 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
     let tracker = ProgressTracker::default();
     match command {
         ArchiveCommand::List(store) => list(&open(store, None)?),
-        ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, store }) => {
+        ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, drill_used_keys, store }) => {
             let keys = drill_memory_bytes.map(child::confine).transpose().map_err(ServerError::Runtime)?;
-            let verified = open(store, keys)?.choose(cluster, "--cluster")?.verify(&tracker);
+            let held = if drill_used_keys { Held::UsedKeys } else { Held::AllKeys };
+            let verified = open(store, keys)?.choose(cluster, "--cluster")?.verify(held, &tracker);
             report(verified, drill_memory_bytes.is_some())
         }
         ArchiveCommand::Export(Export { to, at, clock, prefix, drill_memory_bytes, cluster, store }) => {
@@ -88,7 +91,7 @@ fn report(Verification { newest, inspection }: Verification, is_drill: bool) -> 
         }
     }
     let restored = newest?;
-    let summary = summary(&restored, restored.state.len() as u64);
+    let summary = summary(&restored, restored.state.len_with_omitted());
     match inspection.and_then(|inspection| inspection.news()) {
         Some(news) if !is_drill => print(&summary).and(Err(news.into())),
         _ => Ok(summary),

@@ -257,6 +257,7 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
         assert_eq!(metric(&old, name).unwrap(), "1", "{name}");
     }
     succeed(&old, &["archive", "drill"]);
+    assert_eq!(metric(&old, "vaylix_archive_drill_skipped").unwrap(), "0");
 }
 
 #[test]
@@ -278,6 +279,7 @@ fn an_archive_leaves_room_on_its_disk() {
     assert!(status == Some(1) && said.contains("did not cover the latest writes"), "{said}");
     let (_, said) = ctl(&server, &["archive", "status"]);
     assert!(said.contains("was skipped: it did not cover the latest writes"), "{said}");
+    assert_eq!(metric(&server, "vaylix_archive_drill_skipped").unwrap(), "1");
     fs::write(mount.ballast(), vec![0; 200_000]).unwrap();
 }
 

@@ -10,6 +10,7 @@ mod image;
 mod key_history;
 mod leases;
 mod model;
+mod partial;
 mod quotas;
 mod read_budget;
 mod readers;
