@@ -69,6 +69,7 @@ pub use self::core::request::listener::{Connection, Listener, SharedConnection, 
 pub use self::core::request::{AuditedResponse, ClientContext, RequestContext};
 pub use self::core::server_info::ServerInfo;
 pub use self::core::settings::{Administrator, Authentication, Limits, Settings};
+pub use self::core::user_limit::{Charge, UserLimitView, Work};
 pub use self::core::watch::Watches;
 pub use self::core::write::pipeline::{Pending, Pipeline};
 pub use self::core::{audit, convert, errors};
@@ -100,6 +101,7 @@ pub use users::Users;
 pub use users::administrator::is_limited_user;
 pub use users::backup::{AccessChanges, NameChanges};
 pub use users::credentials::{NewToken, TokenRequest, TokenView};
+pub use users::limit::LimitChange;
 pub use users::returning::returning_access;
 pub use users::views::{RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use vaylix_consensus::{

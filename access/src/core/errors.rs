@@ -83,6 +83,12 @@ fixed! {
     login_failed, AuthenticationFailed, "client authentication failed";
     /// The connection sends faster than its bucket is refilled.
     rate_limited, RateLimitExceeded, "request rate limit exceeded";
+    /// The user's requests exceed a temporary limit.
+    user_limited, RateLimitExceeded,
+        "request rate limit exceeded: an administrator has temporarily limited this user";
+    /// The user has a temporary limit of 0.
+    user_paused, RateLimitExceeded,
+        "request rate limit exceeded: an administrator has temporarily paused this user";
     /// MULTI inside a transaction.
     transaction_active, TransactionAlreadyActive, "transaction already active for this session";
     /// EXEC or DISCARD outside a transaction.

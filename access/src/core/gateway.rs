@@ -32,6 +32,7 @@ use crate::core::request::recorder::Recorder;
 use crate::core::server_info::ServerInfo;
 use crate::core::settings::{Administrator, Authentication, Settings};
 use crate::core::start_writes::StartWrites;
+use crate::core::user_limit::{self, UserLimits};
 use crate::core::watch::{Hub, hub};
 use crate::core::{
     ClientContext, ConcurrencyLimit, Connection, Identity, Limits, errors, forwarding, leases,
@@ -70,6 +71,7 @@ pub struct Inner {
     /// The connections of the data plane, and the streams of the other listeners.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
+    pub(crate) user_limits: UserLimits,
     pub(crate) start_writes: StartWrites,
     /// Weak, because each feature holds the gateway.
     pub(crate) hooks: OnceLock<Weak<dyn Hooks>>,
@@ -136,6 +138,7 @@ impl Gateway {
             memory,
             sessions: Sessions::default(),
             watches: Hub::default(),
+            user_limits: UserLimits::default(),
             start_writes: StartWrites::default(),
             hooks: OnceLock::new(),
             tasks: Mutex::default(),
@@ -155,6 +158,7 @@ impl Gateway {
             gateway.spawn(fill::share(node.clone(), Arc::clone(&memory.fills)));
         }
         gateway.spawn(hub::serve(gateway.clone()));
+        gateway.spawn(user_limit::maintain(gateway.clone()));
         if administrator.is_some() {
             gateway.spawn(leases::watch_orphans(gateway.clone()));
             gateway.spawn(token_uses::keep(gateway.clone()));

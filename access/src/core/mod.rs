@@ -21,6 +21,7 @@ pub(crate) mod request;
 pub(crate) mod server_info;
 pub(crate) mod settings;
 pub(crate) mod start_writes;
+pub(crate) mod user_limit;
 pub(crate) mod watch;
 pub(crate) mod write;
 

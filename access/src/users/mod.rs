@@ -4,6 +4,7 @@ pub(crate) mod administrator;
 pub(crate) mod backup;
 pub(crate) mod change;
 pub(crate) mod credentials;
+pub(crate) mod limit;
 pub(crate) mod returning;
 pub(crate) mod show;
 pub(crate) mod views;

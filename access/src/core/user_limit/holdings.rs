@@ -1,0 +1,138 @@
+//! The locks that a limited user holds, waits for, or has lost.
+//!
+//! A holder notices `lock break` by reading the key, which by then is missing or belongs to someone else. The
+//! current state cannot tell that read from any other. So each node scans the user's leases while the limit
+//! lasts, and remembers their keys.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use vaylix_engine::state::{StateView, lock_of};
+use vaylix_proto::{ErrorReply, Text};
+
+use crate::core::Gateway;
+
+/// The holdings that are remembered for one user.
+const HOLDINGS_MAX: usize = 65_536;
+
+/// A lease with more keys than this stores data, and its keys are not remembered.
+const KEYS_PER_LEASE_MAX: usize = 64;
+
+/// How long the keys of a lease are remembered after its end. `lock break` ends the lease of an etcd client.
+const ENDED_LEASE_GRACE: Duration = Duration::from_secs(60);
+
+/// Clients check a lock three times per TTL, and a scan takes place at least twice per TTL.
+const CHECKS_PER_SCAN: usize = 2;
+
+/// Only hashes are kept, because keys can be long.
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+#[derive(Clone, Copy, Hash)]
+pub(super) enum Holding<'k> {
+    /// A key that a lease has or waits for.
+    Key(&'k [u8]),
+    /// The prefix `NAME/` of an etcd lock or election in which a lease takes part.
+    Queue(&'k [u8]),
+    /// A lease with few keys.
+    SmallLease(u64),
+}
+
+/// What the leases of a user have in one state.
+pub(super) struct Scan {
+    /// The hash of each [`Holding`], and its lease.
+    found: Vec<(u64, u64)>,
+    /// All leases of the user, in order.
+    leases: Vec<u64>,
+    unexplained: Unexplained,
+}
+
+/// Covers the data plane leases whose lock no scan may have seen: those without keys, as after a `lock break`
+/// just before the limit, and those with too many.
+#[derive(Default)]
+struct Unexplained {
+    /// The reads of unknown keys that are allowed until the next scan.
+    checks_left: usize,
+    /// The revision of the oldest grant. A key that has replaced a lock is younger than the lock's lease.
+    granted: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Holdings {
+    /// By the hash of a [`Holding`]: its lease, and when a scan last saw that lease.
+    known: HashMap<u64, (u64, Instant)>,
+    unexplained: Unexplained,
+}
+
+impl Holdings {
+    pub(super) fn update(&mut self, scan: Scan, now: Instant) {
+        let Scan { found, leases, unexplained } = scan;
+        self.known.retain(|_, (lease, seen_at)| {
+            if leases.binary_search(lease).is_ok() {
+                *seen_at = now;
+            }
+            now - *seen_at < ENDED_LEASE_GRACE
+        });
+        // Current holdings take precedence over those of the past.
+        if self.known.len() >= HOLDINGS_MAX {
+            self.known.clear();
+        }
+        for (hash, lease) in found {
+            match self.known.entry(hash) {
+                // A lease that has lost the key may outlive the one that has it now.
+                Entry::Occupied(known) if known.get().1 == now => {}
+                entry => drop(entry.insert_entry((lease, now))),
+            }
+        }
+        self.unexplained = unexplained;
+    }
+
+    pub(super) fn contains(&self, holding: Holding<'_>) -> bool {
+        self.known.contains_key(&HASHER.hash_one(holding))
+    }
+
+    /// Allows a few reads of keys that may have been locks of the user. `created` is none for a missing key.
+    pub(super) fn take_unexplained_check(&mut self, created: Option<u64>) -> bool {
+        let Unexplained { checks_left, granted } = &mut self.unexplained;
+        let may_be_lock = granted.is_some_and(|granted| created.is_none_or(|created| created > granted));
+        if !may_be_lock || *checks_left == 0 {
+            return false;
+        }
+        *checks_left -= 1;
+        true
+    }
+}
+
+/// Scans the leases of a user, off the threads that serve connections.
+pub(super) async fn scan(gateway: &Gateway, user: Text) -> Result<Scan, ErrorReply> {
+    let root = gateway.root().await?;
+    gateway.long_reads.run(move || Scan::of(&root, &user)).await
+}
+
+impl Scan {
+    fn of(root: &StateView, user: &str) -> Self {
+        let leases: Vec<u64> = root.leases_of(user).collect();
+        let mut found = Vec::new();
+        let mut unexplained = Unexplained::default();
+        for &id in &leases {
+            let Some(lease) = root.lease(id) else { continue };
+            let keys: Vec<&[u8]> = root.claims_of_lease(id).take(KEYS_PER_LEASE_MAX + 1).collect();
+            let is_remembered = keys.len() <= KEYS_PER_LEASE_MAX && found.len() < HOLDINGS_MAX;
+            if is_remembered {
+                let queues = keys.iter().filter_map(|key| lock_of(key, id)).map(Holding::Queue);
+                let all =
+                    keys.iter().copied().map(Holding::Key).chain(queues).chain([Holding::SmallLease(id)]);
+                found.extend(all.map(|holding| (HASHER.hash_one(holding), id)));
+            }
+            if (keys.is_empty() || !is_remembered) && !lease.is_of_etcd(id) {
+                unexplained.checks_left += CHECKS_PER_SCAN;
+                unexplained.granted =
+                    Some(unexplained.granted.map_or(lease.granted, |oldest| oldest.min(lease.granted)));
+            }
+        }
+        Self { found, leases, unexplained }
+    }
+}
