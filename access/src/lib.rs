@@ -45,6 +45,8 @@ mod status;
 mod tests;
 mod users;
 
+pub use self::core::activity::busiest::{BusyAddress, BusySubject, SubjectKind};
+pub use self::core::activity::totals::{Totals, UserTotals};
 pub use self::core::audit::token_uses::{ExpiringToken, token_uses_known_since_ms};
 pub use self::core::auth::lockout::Lockout;
 pub use self::core::auth::secret::Secret;
@@ -65,7 +67,8 @@ pub use self::core::request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
 pub use self::core::request::caller::{CallError, CallFuture, Caller, ErrorDetail};
-pub use self::core::request::listener::{Connection, Listener, SharedConnection, claim_of};
+pub use self::core::request::counting::Relay;
+pub use self::core::request::listener::{Connection, Listener, OpenConnection, SharedConnection, claim_of};
 pub use self::core::request::{AuditedResponse, ClientContext, RequestContext};
 pub use self::core::server_info::ServerInfo;
 pub use self::core::settings::{Administrator, Authentication, Limits, Settings};
@@ -91,6 +94,7 @@ pub use locks::{LeaseView, LockView};
 pub use maintenance::Maintenance;
 pub use maintenance::scrub::{Finding, ScrubSummary, Verification};
 pub use status::Reports;
+pub use status::activity::ActivityReport;
 pub use status::metrics_page::MetricsPage;
 pub use status::metrics_sample::{LeaderInfo, MetricsSample};
 pub use status::node_health::NodeHealth;

@@ -37,8 +37,8 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
-    access, archive, audit, audit_merge, backup, cluster, configuration, flags, identity, keys, locks,
-    maintenance, prefixes, sessions, tokens, txn, usage,
+    access, activity, archive, audit, audit_merge, backup, cluster, configuration, flags, identity, keys,
+    locks, maintenance, prefixes, sessions, tokens, txn, usage,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -74,6 +74,9 @@ operations! {
         GET "/v1/cluster/upgrade" => get_upgrade(GetUpgradeRequest) = cluster::get_upgrade;
         POST "/v1/cluster/upgrade" [Leader Long] =>
             finalize_upgrade(FinalizeUpgradeRequest) = cluster::finalize_upgrade;
+    }
+    service ActivityService {
+        GET "/v1/activity" [Member PerNode] => get_activity(GetActivityRequest) = activity::get;
     }
     service MaintenanceService {
         GET "/v1/maintenance" => get_maintenance_mode(GetMaintenanceModeRequest) = maintenance::get_mode;
@@ -424,6 +427,9 @@ async fn metrics_page(
     let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));
+    let totals =
+        lifecycle.access().zip(caller).map(|(access, caller)| access.reports.activity_metrics(caller));
+    page.push_str(&metrics::usage::of_totals(&totals.unwrap_or_default()));
     page.push_str(&metrics::of_issuers(
         lifecycle.access().map_or(0, |access| access.issuers.failing_fetches()),
     ));

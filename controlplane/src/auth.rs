@@ -1,7 +1,7 @@
 //! Authentication of requests, and the way to the gateway.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -13,7 +13,7 @@ use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{
     Access, Caller, ClientContext, Connection, Executor, FeatureLevel, ForwardedLogin, Gateway, Identity,
-    Listener, network,
+    Listener, UserTotals, network,
 };
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{Backlog, ClientCertificate, Forwarded, bearer_token};
@@ -51,6 +51,8 @@ pub(crate) struct RequestAuth {
     pub(crate) needs_current_state: bool,
     /// Set if that has failed, so that the response may be stale.
     pub(crate) is_stale: Arc<AtomicBool>,
+    /// The totals of the request's user, once it is identified.
+    pub(crate) totals: Arc<OnceLock<Arc<UserTotals>>>,
 }
 
 /// The credentials of a request.
@@ -137,6 +139,7 @@ impl RequestAuth {
             slot: None,
             needs_current_state: false,
             is_stale: Arc::default(),
+            totals: Arc::default(),
         }
     }
 
@@ -155,6 +158,7 @@ impl RequestAuth {
             slot: None,
             needs_current_state: false,
             is_stale: Arc::default(),
+            totals: Arc::default(),
         }
     }
 
@@ -276,7 +280,8 @@ impl RequestAuth {
             caller.log_in(user, password).await?;
         }
         if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
-            slot.acquire_for_user(identity)?;
+            let totals = self.totals.get_or_init(|| Arc::clone(caller.client().totals()));
+            slot.acquire_for_user(identity).inspect_err(|_| totals.count_refusal())?;
         }
         if self.needs_current_state && caller.client().identity().is_some() && !caller.confirm_reads().await {
             if self.is_forwarded() {

@@ -4,7 +4,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use tracing::{Instrument as _, Span};
 use uuid::Uuid;
 use vaylix_access::{claim_of, network};
 use vaylix_fairness::User;
-use vaylix_http::{Forwarded, PendingBodies, Permit, ShareLimit};
+use vaylix_http::{Forwarded, PendingBodies, Permit, ShareLimit, counted_body};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
@@ -93,6 +93,11 @@ impl Middleware {
         let mut auth =
             RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, &request);
         auth.slot = Some(Arc::clone(&slot));
+        let totals = Arc::clone(&auth.totals);
+        let received_bytes = Arc::new(AtomicUsize::new(0));
+        let received = Arc::clone(&received_bytes);
+        let request =
+            request.map(|body| counted_body(body, move |len| _ = received.fetch_add(len, Ordering::Relaxed)));
         let reconnects = route.is_event_stream && may_be_event_source(request.headers());
         let answer = self.answer(request, &route, auth, protocol, &slot).instrument(span.clone()).await;
         let mut response = answer.unwrap_or_else(|error| error.into_answer(protocol == Protocol::Grpc));
@@ -129,6 +134,12 @@ impl Middleware {
             target: "admin.request", parent: &span,
             status = response.status().as_u16(), latency_us = begun.elapsed().as_micros(), "request finished"
         );
+        if let Some(totals) =
+            totals.get().cloned().or_else(|| Some(self.lifecycle.gateway()?.totals_of(None)))
+        {
+            totals.count_received(received_bytes.load(Ordering::Relaxed));
+            response = response.map(|body| counted_body(body, move |len| totals.count_sent(len)));
+        }
         (response, slot.take())
     }
 
@@ -173,7 +184,11 @@ impl Middleware {
         match (audience, &login) {
             (Audience::Probes, _) => {}
             (Audience::Public, _) => slot.acquire_public(peer)?,
-            (Audience::Users, Some(login)) => slot.acquire_for_user(login)?,
+            (Audience::Users, Some(login)) => slot.acquire_for_user(login).inspect_err(|_| {
+                if let Some(gateway) = self.lifecycle.gateway() {
+                    gateway.totals_of(Some(login)).count_refusal();
+                }
+            })?,
             // The name of this login is in its body, so the handler takes the permit.
             (Audience::Users, None) if route.ignores_credentials => {}
             (Audience::Users, None) => slot.acquire_for_login(peer, auth.claimed_name())?,

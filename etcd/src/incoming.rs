@@ -165,7 +165,7 @@ impl Incoming {
             };
             match frame.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
                 Some(Ok(data)) => {
-                    self.room.shared.metrics.count_received(data.len());
+                    self.room.count_received(data.len());
                     self.buffer.extend_from_slice(&data);
                     return Ok(true);
                 }

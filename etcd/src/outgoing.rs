@@ -83,7 +83,7 @@ impl Form {
         len: usize,
         taken: Option<Taken>,
     ) -> Result<Response<Body>> {
-        room.shared.metrics.count_sent(len);
+        room.count_sent(len);
         Ok(self.answer(holding(taken, self.encode(message, len, false)?)))
     }
 
@@ -184,7 +184,7 @@ impl Outgoing {
     /// Sends what `encode` returns, which has `len` bytes in protobuf. Without room, this calls it again for each slice,
     /// so that the rest takes no memory while the client reads.
     pub(crate) async fn write(&self, len: usize, encode: impl Fn() -> Result<Bytes>) -> Result<()> {
-        self.room.shared.metrics.count_sent(len);
+        self.room.count_sent(len);
         let mut sent_len = 0;
         loop {
             let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
@@ -218,7 +218,7 @@ impl Outgoing {
         let (Ok(place), Ok(taken)) = (self.sender.try_reserve(), self.room.try_for_response(len)) else {
             return Ok(false);
         };
-        self.room.shared.metrics.count_sent(len);
+        self.room.count_sent(len);
         place.send(Ok(holding(taken, encode()?)));
         Ok(true)
     }

@@ -210,7 +210,8 @@ impl Request {
         let Origin { shared, connection, .. } = &self.origin;
         let identity = self.caller.client().identity();
         let user = identity.map_or_else(|| self.origin.stranger(), |identity| User::named(identity.user()));
-        Room { shared: Arc::clone(shared), connection: Arc::clone(connection), user }
+        let totals = Arc::clone(self.caller.client().totals());
+        Room { shared: Arc::clone(shared), connection: Arc::clone(connection), user, totals }
     }
 
     /// Executes the one read of a call.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
+use vaylix_access::UserTotals;
 use vaylix_fairness::{Rooms, User};
 use vaylix_http::Backlog;
 
@@ -79,6 +80,7 @@ pub(crate) struct Room {
     pub(crate) shared: Arc<Shared>,
     pub(crate) connection: Arc<Connection>,
     pub(crate) user: User,
+    pub(crate) totals: Arc<UserTotals>,
 }
 
 /// The same amount of a connection's room and of its user's. Released when dropped.
@@ -111,6 +113,16 @@ pub(crate) enum Grant {
 pub(crate) struct Full;
 
 impl Room {
+    pub(crate) fn count_received(&self, bytes: usize) {
+        self.shared.metrics.count_received(bytes);
+        self.totals.count_received(bytes);
+    }
+
+    pub(crate) fn count_sent(&self, bytes: usize) {
+        self.shared.metrics.count_sent(bytes);
+        self.totals.count_sent(bytes);
+    }
+
     /// Whether a message is too long to be sent in slices. An event with its previous value is not.
     pub(crate) fn is_huge(&self, len: usize) -> bool {
         len > 2 * self.shared.request_bytes_max + WHOLE_LISTING_BYTES_MAX

@@ -220,6 +220,7 @@ async fn serve(
             }
             Err(status) if status == Status::NO_USER => {
                 origin.warn_of_missing_credentials();
+                shared.gateway.totals_of(None).count_refusal();
                 return Err(status);
             }
             Err(status)
@@ -237,7 +238,8 @@ async fn serve(
             }
             request => request?,
         };
-        let user = request.claim_connection()?;
+        let totals = request.caller.client().totals();
+        let user = request.claim_connection().inspect_err(|_| totals.count_refusal())?;
         let permit = if WAITING.contains(&method.grpc) {
             shared.waits.acquire(user).ok()
         } else {
@@ -247,7 +249,8 @@ async fn serve(
                 .ok()
                 .or_else(|| shared.calls.borrow(user, &request.room().connection.place))
         };
-        Ok((method, request, Some(permit.ok_or(Status::TOO_MANY_REQUESTS)?)))
+        let permit = permit.ok_or(Status::TOO_MANY_REQUESTS).inspect_err(|_| totals.count_refusal())?;
+        Ok((method, request, Some(permit)))
     };
     let (method, request, permit) = match admitted.await {
         Ok(admitted) => admitted,

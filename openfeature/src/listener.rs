@@ -1,7 +1,7 @@
 //! All protocols as the service of a listener, and what their requests share.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::body::Body;
@@ -9,9 +9,12 @@ use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_access::flags::Flags;
-use vaylix_access::{Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection, TokenKey};
+use vaylix_access::{
+    Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection, TokenKey, UserTotals,
+};
 use vaylix_http::{
     Client, Failure, Forwarded, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
+    counted_body,
 };
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
@@ -99,6 +102,10 @@ pub(crate) struct Listener {
 pub(crate) struct Connection {
     pub(crate) shared: Requester,
     pub(crate) place: Place,
+    /// The totals of the request's user, once it has logged in.
+    pub(crate) totals: OnceLock<Arc<UserTotals>>,
+    /// The length of the request's body, once it has arrived.
+    pub(crate) body_len: OnceLock<usize>,
 }
 
 /// The client of a request, and the rate limit that it shares with the other requests of its connection.
@@ -136,7 +143,8 @@ impl Service for Listener {
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         let accepted =
             Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)));
-        Connection { shared: Requester { client: accepted.client, accepted }, place: client.place }
+        let shared = Requester { client: accepted.client, accepted };
+        Connection { shared, place: client.place, totals: OnceLock::new(), body_len: OnceLock::new() }
     }
 
     async fn handle(&self, request: Request<Body>, mut connection: Self::Connection) -> Answer {
@@ -160,7 +168,9 @@ impl Service for Listener {
         if let Some(page) = page {
             page.allow(response.headers_mut());
         }
-        (response, permit)
+        let totals = connection.totals.take().unwrap_or_else(|| self.gateway.totals_of(None));
+        totals.count_received(connection.body_len.take().unwrap_or_default());
+        (response.map(|body| counted_body(body, move |len| totals.count_sent(len))), permit)
     }
 
     fn report(&self, failure: Failure<'_>) {

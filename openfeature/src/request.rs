@@ -3,6 +3,8 @@
 //! flagd's providers have no common setting for a header, so a selector may carry the token. No error and no log
 //! line repeats a selector.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use bytes::Bytes;
 use http::HeaderMap;
@@ -31,10 +33,12 @@ pub(crate) fn owner(client: &ClientContext) -> Result<&Text, ErrorReply> {
 }
 
 impl Connection {
-    /// Counts the connection for the user of a client.
+    /// Counts the connection, and the bytes of the request, for the user of a client.
     pub(crate) fn claim(&self, client: &ClientContext) -> Result<(), ErrorReply> {
         let claim = claim_of(client.identity().ok_or_else(errors::login_required)?);
-        self.place.claim(claim).map_err(|_| busy("too many connections; see --flags-max-connections"))
+        let totals = self.totals.get_or_init(|| Arc::clone(client.totals()));
+        let claimed = self.place.claim(claim).inspect_err(|_| totals.count_refusal());
+        claimed.map_err(|_| busy("too many connections; see --flags-max-connections"))
     }
 
     fn response_permit(&self, limit: &ShareLimit<Text>, caller: &Caller) -> Result<Permit, ErrorReply> {
@@ -61,6 +65,7 @@ impl Listener {
             Some(Err(_elapsed)) => return Err(errors::too_late()),
             None => return Err(busy("too many request bodies are still being received")),
         };
+        connection.body_len.get_or_init(|| body.len());
         if connection.shared.count_request() { Ok(body) } else { Err(errors::rate_limited()) }
     }
 
@@ -70,7 +75,8 @@ impl Listener {
         connection: &Connection,
         caller: &Caller,
     ) -> Result<Permit, ErrorReply> {
-        connection.response_permit(&self.responses, caller)
+        let permit = connection.response_permit(&self.responses, caller);
+        permit.inspect_err(|_| caller.client().totals().count_refusal())
     }
 
     /// The permit for a result of `len` bytes, in exchange for that one.
@@ -125,6 +131,7 @@ impl Listener {
                 let refusal = ErrorReply::new(Code::AuthenticationRequired, MESSAGE);
                 let Some(token) = token else {
                     self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
+                    self.gateway.totals_of(None).count_refusal();
                     return Err(refusal);
                 };
                 return Err(self.gateway.refuse_token(connection.shared.client, request_id, token, refusal));

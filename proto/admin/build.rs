@@ -12,6 +12,7 @@ const HEALTH_PACKAGE: &str = "grpc.health.v1";
 const FILES: &[&str] = &[
     "grpc/health/v1/health.proto",
     "vaylix/admin/v1/access.proto",
+    "vaylix/admin/v1/activity.proto",
     "vaylix/admin/v1/archive.proto",
     "vaylix/admin/v1/audit.proto",
     "vaylix/admin/v1/backup.proto",

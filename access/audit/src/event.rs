@@ -32,7 +32,7 @@ pub struct EventHeader<'a> {
     /// All zeros for events of the server itself.
     pub request_id: RequestId,
     /// The name of the command or operation.
-    pub opcode: &'static str,
+    pub opcode: &'a str,
     /// `ok`, `not_found` or `error`.
     pub status: &'static str,
     /// The time from the arrival of the request to its response.

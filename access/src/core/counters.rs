@@ -41,7 +41,7 @@ metrics! {
     ConnectionsCompleted, "vaylix.server.connection.completed.count", counter, "connection",
         "Closed client connections.";
     Requests, "vaylix.server.request.count", counter, "request",
-        "Requests handled, excluding those rejected by the rate limit.";
+        "Data plane requests handled, excluding those rejected by the rate limit.";
     LoginsSucceeded, "vaylix.server.auth.success.count", counter, "authentication",
         "Successful logins.";
     LoginsFailed, "vaylix.server.auth.failure.count", counter, "authentication",

@@ -14,6 +14,7 @@ use vaylix_engine::state::Reader;
 use vaylix_fairness::{Buckets, Rooms};
 use vaylix_proto::{ErrorReply, api_token};
 
+use crate::core::activity::{self, totals::UserTotals};
 use crate::core::audit::{self, token_uses};
 use crate::core::auth::abandoned::AbandonedChecks;
 use crate::core::auth::authentication::Authenticator;
@@ -158,6 +159,7 @@ impl Gateway {
             gateway.spawn(fill::share(node.clone(), Arc::clone(&memory.fills)));
         }
         gateway.spawn(hub::serve(gateway.clone()));
+        gateway.spawn(activity::maintain(gateway.clone()));
         gateway.spawn(user_limit::maintain(gateway.clone()));
         if administrator.is_some() {
             gateway.spawn(leases::watch_orphans(gateway.clone()));
@@ -250,6 +252,12 @@ impl Gateway {
         &self.recorder.counters
     }
 
+    /// The totals of a login's user, or those of all clients without a login.
+    #[must_use]
+    pub fn totals_of(&self, login: Option<&Identity>) -> Arc<UserTotals> {
+        self.recorder.activity.totals_of_login(login)
+    }
+
     /// The context of a new client. It has no identity yet, or is `anonymous` on a server without authentication.
     #[must_use]
     pub fn new_client(&self, connection: Connection) -> ClientContext {
@@ -267,7 +275,10 @@ impl Gateway {
     /// Another context of the same connection and login.
     #[must_use]
     pub fn same_client(&self, client: &ClientContext) -> ClientContext {
-        ClientContext::new(Arc::clone(&self.recorder), client.connection(), client.identity().cloned())
+        let identity = client.identity().cloned();
+        let mut same = ClientContext::new(Arc::clone(&self.recorder), client.connection(), identity);
+        same.is_remote = client.is_remote;
+        same
     }
 
     /// The context of a new client on a lasting connection: it is listed among the sessions until it is

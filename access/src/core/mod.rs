@@ -1,6 +1,7 @@
 //! The core: who the caller is, what it may do, and how its request is read, written, forwarded and audited.
 //! The core imports no feature, and calls features only through [`hooks`].
 
+pub(crate) mod activity;
 pub mod audit;
 pub(crate) mod auth;
 mod bootstrap;

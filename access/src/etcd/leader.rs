@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vaylix_consensus::{Payload, host};
-use vaylix_engine::etcd::{Answer, Change, Refusal, Step, Txn, Write};
+use vaylix_engine::etcd::{Answer, Change, Range, Refusal, Step, Txn, Write};
 use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{authorize, check_txn, read_keys};
 use super::{Error, LeaderCall, Outcome, conclude, locks};
+use crate::core::activity::subject::Subject;
 use crate::core::convert::millis;
 use crate::core::execute::{proposal_error, read_error};
 use crate::core::{
@@ -33,6 +34,7 @@ pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
         operation.gives_back = Box::pin(gives_back(caller, txn)).await?;
     }
     let mut context = caller.authorize_operation(&operation).await?;
+    context.name_subject(|| Subject::of(call.first_keys()));
     let outcome = match *call {
         LeaderCall::Change(ref change) => {
             // The event of a refusal names the keys too.
@@ -210,16 +212,41 @@ fn new_lease_id() -> Result<u64, ErrorReply> {
 }
 
 fn operation(call: &LeaderCall) -> Operation {
-    let kind = match call {
-        LeaderCall::Change(change @ Change::Txn(_)) => {
-            let details = AuditDetails::of_effects(&Effects::of_etcd(change));
-            return Operation { details, ..Operation::new(OperationKind::EtcdWrite) };
-        }
-        LeaderCall::Change(Change::Compact(_) | Change::Pass(_)) => OperationKind::EtcdCompact,
-        LeaderCall::Change(Change::Grant { .. }) => OperationKind::EtcdGrant,
-        LeaderCall::Change(Change::Revoke { .. }) => OperationKind::EtcdRevoke,
-        LeaderCall::Renew(_) => OperationKind::EtcdRenew,
-        LeaderCall::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
+    let details = match call {
+        LeaderCall::Change(change @ Change::Txn(_)) => AuditDetails::of_effects(&Effects::of_etcd(change)),
+        _ => None,
     };
-    Operation::new(kind)
+    Operation { details, ..Operation::new(call.kind()) }
+}
+
+impl LeaderCall {
+    pub(super) fn kind(&self) -> OperationKind {
+        match self {
+            Self::Change(Change::Txn(_)) => OperationKind::EtcdWrite,
+            Self::Change(Change::Compact(_) | Change::Pass(_)) => OperationKind::EtcdCompact,
+            Self::Change(Change::Grant { .. }) => OperationKind::EtcdGrant,
+            Self::Change(Change::Revoke { .. }) => OperationKind::EtcdRevoke,
+            Self::Renew(_) => OperationKind::EtcdRenew,
+            Self::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
+        }
+    }
+
+    /// The keys of a transaction's first condition, or else of its first step.
+    pub(super) fn first_keys(&self) -> Option<Keys<'_>> {
+        let Self::Change(Change::Txn(txn)) = self else { return None };
+        if let Some(compare) = txn.compares.first() {
+            return Some(Keys::Span(&compare.span));
+        }
+        txn.steps().find_map(|step| match step {
+            Step::Put(put) => Some(Keys::One(&put.key)),
+            Step::Range(Range { span, .. }) | Step::Delete { span, .. } => Some(Keys::Span(span)),
+            Step::Txn(_) => None,
+        })
+    }
+
+    /// The bytes of the values in both branches of a transaction.
+    pub(super) fn value_bytes(&self) -> usize {
+        let Self::Change(Change::Txn(txn)) = self else { return 0 };
+        txn.puts().map(|put| put.value.as_ref().map_or(0, Bytes::len)).sum()
+    }
 }

@@ -28,14 +28,17 @@ use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{self, Exceeded, History, ReadBudget, StateView};
-use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Reply};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use self::locks::LockScans;
 use self::monitoring::MetricsWriter;
 use self::signed_uses::SignedUses;
+use crate::core::activity::subject;
 use crate::core::execute::read_error;
+use crate::core::latency::RequestClass;
 use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::{CallError, Caller, Gateway, Operation, RequestContext, errors};
+use crate::core::request::counting::Relay;
+use crate::core::{CallError, Caller, Gateway, Keys, Operation, RequestContext, errors};
 use crate::status::Reports;
 
 pub use locks::{Contender, Turn};
@@ -68,6 +71,8 @@ const LISTING_BYTES_MAX: usize = (2 << 30) - 1024;
 struct Reading<T> {
     read: fn(&StateView, &Txn, &History, &mut ReadBudget) -> Result<T, state::EtcdError>,
     bytes_max: usize,
+    /// The approximate size of an answer.
+    bytes_of: fn(&T) -> usize,
 }
 
 /// A call that the leader executes.
@@ -148,7 +153,8 @@ impl Etcd {
         is_serializable: bool,
         turn: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, Outcome> {
-        let reading = Reading { read: StateView::read_etcd, bytes_max: self.gateway.room_bytes() as usize };
+        let bytes_max = self.gateway.room_bytes() as usize;
+        let reading = Reading { read: StateView::read_etcd, bytes_max, bytes_of: returned_bytes };
         self.read_as(caller, reading, txn, is_serializable, turn)
     }
 
@@ -164,7 +170,7 @@ impl Etcd {
             let [Step::Range(range)] = &*txn.success else { unreachable!("it is made of this range") };
             root.list_etcd(range, history, budget)
         };
-        let reading = Reading { read, bytes_max: LISTING_BYTES_MAX };
+        let reading = Reading { read, bytes_max: LISTING_BYTES_MAX, bytes_of: |listing| listing.bytes };
         self.read_as(caller, reading, Txn::of(Step::Range(range)), is_serializable, turn)
     }
 
@@ -179,6 +185,10 @@ impl Etcd {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::EtcdRead);
             let mut context = self.begin(caller, &operation).await?;
+            let first_span = txn.spans().next().cloned();
+            let keys = first_span.as_ref().map(Keys::Span);
+            context.name_subject(|| subject::Subject::of(keys));
+            let bytes_of = reading.bytes_of;
             let revision_of = |step: &Step| if let Step::Range(range) = step { range.revision } else { 0 };
             let newest = txn.steps().map(revision_of).max().unwrap_or(0);
             // The client may have its revision from a node that is ahead of this one.
@@ -191,6 +201,7 @@ impl Etcd {
                 }
                 rights::check_revisions(caller, &txn, root.revision())?;
                 let answer = self.read_txn(reading, root, txn, turn).await?;
+                caller.client.note_size(operation.kind.name(), keys, bytes_of(&answer.0));
                 // Reserved after the read: otherwise waiting reads could hold all audit slots.
                 context.reserve_for_reads().await?;
                 Ok(answer)
@@ -232,10 +243,24 @@ impl Etcd {
                 return Err(errors::without_etcd().into());
             }
             let may_wait = || Instant::now() < deadline && !self.gateway.node.is_stalled();
+            let kind = call.kind();
+            caller.client.note_size(kind.name(), call.first_keys(), call.value_bytes());
+            // It spans all attempts to forward, so that the latency includes the wait for a leader.
+            let mut relay = None;
             loop {
                 let outcome = if self.gateway.node.is_leader() || caller.client.identity().is_none() {
+                    if let Some(relay) = relay.take() {
+                        Relay::abandon(relay);
+                    }
                     leader::lead(caller, call).await
                 } else {
+                    relay.get_or_insert_with(|| {
+                        caller.relay(
+                            Text::from_static(kind.name()),
+                            RequestClass::of(&kind.rules()),
+                            call.first_keys(),
+                        )
+                    });
                     self.forward_call(caller, call).await
                 };
                 let may_repeat = |refusal: &ErrorReply| match refusal.known_code() {
@@ -247,7 +272,12 @@ impl Etcd {
                 };
                 match outcome {
                     Err(Error::Failed(refusal)) if may_repeat(&refusal) && may_wait() => sleep(PAUSE).await,
-                    outcome => return outcome,
+                    outcome => {
+                        if let Some(relay) = relay {
+                            relay.finish(outcome.is_ok());
+                        }
+                        return outcome;
+                    }
                 }
             }
         })
@@ -408,7 +438,7 @@ impl Etcd {
     /// Reads on this thread if that examines few keys, and otherwise on another one.
     async fn read_txn<T: Send + 'static>(
         &self,
-        Reading { read, bytes_max }: Reading<T>,
+        Reading { read, bytes_max, .. }: Reading<T>,
         root: Box<StateView>,
         txn: Txn,
         turn: BoxFuture<'_, ()>,
@@ -446,6 +476,15 @@ impl Etcd {
             )),
         };
         Err(refusal.into())
+    }
+}
+
+/// The bytes of the keys and values that a read returns.
+fn returned_bytes(answer: &Answer) -> usize {
+    match answer {
+        Answer::Range { keys, .. } => keys.iter().map(|found| found.key.len() + found.value.len()).sum(),
+        Answer::Txn { answers, .. } => answers.iter().map(returned_bytes).sum(),
+        Answer::Put(_) | Answer::Delete { .. } | Answer::Lease { .. } | Answer::Done => 0,
     }
 }
 

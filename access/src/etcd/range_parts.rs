@@ -7,13 +7,17 @@ use vaylix_consensus::BoxFuture;
 use vaylix_engine::state::EtcdError;
 use vaylix_proto::OperationKind;
 
-use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
-use crate::core::Caller;
+use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Span, Step, Txn, rights};
+use crate::core::{Caller, Keys};
 
 /// A range that was authorized and audited.
 pub struct RangeParts {
     /// The unread part of the range. Its `limit` is the number of keys left.
     rest: Range,
+    /// The keys that the client has asked for.
+    span: Span,
+    /// The bytes of the keys and values in the parts so far.
+    read_bytes: usize,
     /// The revision of the state when the call began.
     pub revision: u64,
     /// The number of keys in the range.
@@ -49,7 +53,9 @@ impl Etcd {
                 (_, limit) => (limit.min(count), limit < count),
             };
             let read_at = if range.revision == 0 { revision } else { range.revision };
-            Ok(RangeParts { rest: Range { revision: read_at, limit, ..range }, revision, count, has_more })
+            let span = range.span.clone();
+            let rest = Range { revision: read_at, limit, ..range };
+            Ok(RangeParts { rest, span, read_bytes: 0, revision, count, has_more })
         })
     }
 
@@ -75,6 +81,11 @@ impl Etcd {
             let last = keys.last().ok_or(Refusal::Compacted)?;
             parts.rest.span.key = [&last.key[..], &[0]].concat().into();
             parts.rest.limit -= keys.len() as u64;
+            parts.read_bytes += keys.iter().map(|found| found.key.len() + found.value.len()).sum::<usize>();
+            if parts.has_ended() {
+                let span = Some(Keys::Span(&parts.span));
+                caller.client.note_size(OperationKind::EtcdRead.name(), span, parts.read_bytes);
+            }
             Ok(keys)
         })
     }

@@ -21,6 +21,7 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{self, allows};
 use super::{Change, Error, Etcd, LeaderCall, conclude};
+use crate::core::activity;
 use crate::core::request::events::StreamAudit;
 use crate::core::watch::slot::{Interest, Signal, Slot};
 use crate::core::watch::{TURN_WORK, usage};
@@ -246,6 +247,7 @@ impl SpanWatches {
             let mut context =
                 self.etcd.begin(&mut self.caller, &Operation::new(OperationKind::EtcdWatch)).await?;
             let span = subject.span.clone();
+            context.name_subject(|| sampled(&span));
             context.name_reads(&self.caller.gateway.audited_prefixes(), [Keys::Span(&span)]);
             let begun = match context.reserve_for_reads().await {
                 Ok(()) => self.begin(id, subject, context.stream_audit()).await,
@@ -427,12 +429,18 @@ impl SpanWatches {
             }
         }
         self.check(&gateway)?;
-        let event_count = |notice: &Notice| match notice {
-            Notice::Events { events, .. } => events.len() as u64,
-            _ => 0,
-        };
-        gateway.counters().add(Metric::WatchChanges, self.decided.iter().map(event_count).sum());
+        self.count_changes();
         Ok(std::mem::take(&mut self.decided))
+    }
+
+    /// Counts the events that are about to be sent.
+    fn count_changes(&self) {
+        for notice in &self.decided {
+            let Notice::Events { id, events, .. } = notice else { continue };
+            let subject = || self.each.get(id).map(|watch| sampled(&watch.subject.span)).unwrap_or_default();
+            self.caller.client.count_changes(events.len() as u64, subject);
+            self.caller.gateway.counters().add(Metric::WatchChanges, events.len() as u64);
+        }
     }
 
     /// Returns whether there is something to do.
@@ -503,6 +511,11 @@ impl SpanWatches {
         }
         Ok(())
     }
+}
+
+/// How samples name the keys of a watch.
+fn sampled(span: &Span) -> activity::subject::Subject {
+    activity::subject::Subject::of(Some(Keys::Span(span)))
 }
 
 impl Drop for SpanWatches {

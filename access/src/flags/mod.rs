@@ -27,6 +27,7 @@ use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
 
 use self::sets::FlagSets;
+use crate::core::activity::subject::Subject;
 use crate::core::convert::now_ms;
 use crate::core::entries::comma_list;
 use crate::core::errors::{self, invalid};
@@ -176,6 +177,7 @@ impl Flags {
             let found = async {
                 self.check_current()?;
                 let set = choose(&*self.gateway.policy()?, caller.logged_in()?, set, needed)?;
+                context.name_subject(|| Subject::of_flag_set(&set.name, &set.prefix));
                 let keys = Keys::Under(&set.prefix);
                 let allowed = check_permission(caller, &set, needed);
                 context.name_denial(allowed.as_ref().err(), || Some(keys));

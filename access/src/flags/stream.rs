@@ -8,6 +8,7 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::{Flags, SetName, Snapshot, check_permission};
+use crate::core::activity::subject::Subject;
 use crate::core::request::events::StreamAudit;
 use crate::core::{CallFuture, Caller, Keys, Metric, errors};
 
@@ -81,8 +82,14 @@ impl FlagStream {
                     let audited = self.caller.gateway.audited_prefixes();
                     self.audit.update(self.caller.client.info(), &audited, Keys::Under(&self.set.prefix));
                 }
-                if self.sent.replace(snapshot.serial) != Some(snapshot.serial) {
-                    return Ok(snapshot);
+                match self.sent.replace(snapshot.serial) {
+                    None => return Ok(snapshot),
+                    Some(sent) if sent == snapshot.serial => {}
+                    Some(_) => {
+                        let subject = || Subject::of_flag_set(&self.set.name, &self.set.prefix);
+                        self.caller.client.count_changes(1, subject);
+                        return Ok(snapshot);
+                    }
                 }
             }
         })

@@ -1,5 +1,6 @@
 //! The answers about the node: HEALTH, SHOW CLUSTER, SHOW REPLICATION, MAINTENANCE STATUS, INFO, METRICS.
 
+pub(crate) mod activity;
 pub(crate) mod metrics_page;
 pub(crate) mod metrics_sample;
 pub(crate) mod node_health;

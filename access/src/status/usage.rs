@@ -134,7 +134,11 @@ impl Reports {
 }
 
 /// The known prefixes that a user may see, and as many others as it takes to cover all that the user may see.
-fn listed_prefixes<'a>(root: &'a StateView, policy: &'a Policy, identity: &Identity) -> BTreeSet<&'a str> {
+pub(super) fn listed_prefixes<'a>(
+    root: &'a StateView,
+    policy: &'a Policy,
+    identity: &Identity,
+) -> BTreeSet<&'a str> {
     let known = known_prefixes(root, policy);
     let readable = granted_prefixes(policy, Permission::Read);
 

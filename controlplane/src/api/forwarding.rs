@@ -11,7 +11,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{Access, BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway};
+use vaylix_access::{Access, BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway, Relay};
 
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
@@ -50,6 +50,7 @@ pub(super) struct Forwarding {
     login: ForwardedLogin,
     request_id: Uuid,
     operation: &'static Operation,
+    relay: Relay<'static>,
 }
 
 /// Where an operation has to be forwarded to; `None` if its handler runs on this node.
@@ -65,9 +66,11 @@ pub(super) fn prepare<'a>(
         if operation.is(Mark::Command) && leader.takes_commands() {
             return Ok(None);
         }
-        let login = gateway.forwarded_login(auth.identify().await?.client())?;
+        let caller = auth.identify().await?;
         // Without a login, this node refuses.
-        Ok(login.map(|login| Forwarding { gateway, leader, login, request_id: auth.request_id, operation }))
+        let Some(login) = gateway.forwarded_login(caller.client())? else { return Ok(None) };
+        let relay = operation.relay(&caller);
+        Ok(Some(Forwarding { gateway, leader, login, request_id: auth.request_id, operation, relay }))
     })
 }
 
@@ -76,11 +79,17 @@ impl Forwarding {
     /// certainly not reached the leader.
     pub(super) fn execute(self, message: Vec<u8>) -> BoxFuture<'static, Result<Option<Bytes>>> {
         Box::pin(async move {
-            let Self { gateway, leader, login, request_id, operation } = self;
+            let Self { gateway, leader, login, request_id, operation, relay } = self;
             let request = ForwardedRequest::encode(login, request_id, operation.grpc_path, message);
             let response =
                 gateway.forward_operation(&leader, request, operation.forwarding_time_max()).await?;
-            response.map(|response| decode_response(&response)).transpose()
+            let Some(response) = response else {
+                relay.abandon();
+                return Ok(None);
+            };
+            let message = decode_response(&response);
+            relay.finish(message.is_ok());
+            message.map(Some)
         })
     }
 }

@@ -15,10 +15,15 @@ use vaylix_admin_proto::v1::MissingMember;
 use vaylix_proto::Code;
 
 use super::forwarding::{self, ForwardedRequest};
+use super::table;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{MEMBER_ANSWER_TIME_MAX, REQUEST_TIME_MAX};
+
+/// Why a member that does not know an operation is missing.
+pub(crate) const EARLIER_RELEASE: &str =
+    "it runs an earlier release, which accepts this request only from its own clients";
 
 /// What the members have answered. Both lists are in the order of their names.
 pub(crate) struct Answers<R> {
@@ -70,10 +75,17 @@ pub(crate) async fn ask_all<Q: Unary>(
         }
     }
     let mut outcomes = Vec::new();
+    let mut relay = None;
     if let Some((member, answer)) = own_answer {
+        // This node gets its part as a forwarded request, which it does not count.
+        let operation = table().iter().find(|operation| operation.grpc_path == Q::PATH);
+        relay = operation.map(|operation| operation.relay(caller));
         outcomes.push((member, Ok(answer.await?)));
     }
     outcomes.extend(calls.join_all().await);
+    if let Some(relay) = relay {
+        relay.finish(true);
+    }
     outcomes.sort_by(|(a, _), (b, _)| (&a.name, a.node).cmp(&(&b.name, b.node)));
 
     let mut answers = Answers { given: Vec::new(), missing: Vec::new(), stopped_count: 0 };
@@ -124,7 +136,7 @@ fn unreachable_reason(error: Unreachable) -> String {
 
 fn refusal_reason(error: ApiError) -> String {
     if error.is_no_such_path() {
-        return "it runs an earlier release, which accepts this request only from its own clients".to_owned();
+        return EARLIER_RELEASE.to_owned();
     }
     format!("it refused the request: {} {}", error.code, error.message)
 }

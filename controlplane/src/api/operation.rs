@@ -10,7 +10,7 @@ use http::Method;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use vaylix_access::BoxFuture;
+use vaylix_access::{BoxFuture, Caller, Relay, RequestClass};
 use vaylix_admin_proto::Rpc;
 use vaylix_proto::Code;
 
@@ -94,6 +94,17 @@ impl Operation {
     /// Whether it only reads, and shows replicated state.
     pub(crate) fn reads_state(&self) -> bool {
         !self.may_change() && !self.is(Mark::Own) && !self.is(Mark::PerNode)
+    }
+
+    /// Begins to count a request for this operation that other members execute.
+    pub(super) fn relay(&self, caller: &Caller) -> Relay<'static> {
+        let is_about_keys = matches!(self.service, "KeyService" | "FlagService") || self.rpc == "apply";
+        let class = match (is_about_keys, self.may_change()) {
+            (true, true) => RequestClass::Write,
+            (true, false) => RequestClass::Read,
+            (false, _) => RequestClass::Admin,
+        };
+        caller.relay(self.rpc.to_ascii_uppercase().into(), class, None)
     }
 
     pub(crate) fn time_max(&self) -> Duration {

@@ -1,7 +1,10 @@
 //! The metrics of quotas, prefixes and users. The report has only names that the client may see, and a
 //! bounded number.
 
-use vaylix_access::{PrefixUse, UsageReport, UserUse};
+use std::time::Duration;
+
+use vaylix_access::{PrefixUse, Totals, UsageReport, UserUse};
+use vaylix_proto::Text;
 
 use super::{Page, label_value};
 
@@ -30,7 +33,57 @@ const OF_USERS: [Gauge<UserUse>; 3] = [
     ("vaylix_user_leases", "Leases per user in the cluster.", |used| Some(used.lease_count)),
 ];
 
-/// Their part of the page.
+/// The name of a counter, its help, and its value for one user.
+type Counter = (&'static str, &'static str, fn(&Totals) -> String);
+
+const OF_TOTALS: [Counter; 5] = [
+    ("vaylix_user_refusals_total", "Requests per user that were refused or failed.", |totals| {
+        totals.refusals.to_string()
+    }),
+    ("vaylix_user_received_bytes_total", "Bytes received from each user's clients.", |totals| {
+        totals.received_bytes.to_string()
+    }),
+    ("vaylix_user_sent_bytes_total", "Bytes sent to each user's clients.", |totals| {
+        totals.sent_bytes.to_string()
+    }),
+    ("vaylix_user_watch_changes_total", "Changes sent to each user's watches and flag streams.", |totals| {
+        totals.watch_changes.to_string()
+    }),
+    (
+        "vaylix_user_busy_seconds_total",
+        "Estimated thread time spent on each user's requests, excluding writing and applying the log.",
+        |totals| Page::seconds(Duration::from_micros(totals.busy_us)),
+    ),
+];
+
+/// The part of the page with the totals of these users.
+pub(crate) fn of_totals(users: &[(Text, Totals)]) -> String {
+    const REQUESTS: &str = "vaylix_user_requests_total";
+    let users: Vec<_> = users.iter().map(|(user, totals)| (label_value(user), totals)).collect();
+    let mut page = Page::default();
+    page.family(
+        REQUESTS,
+        "counter",
+        "Requests per user and class (read, write or other) from the clients of this node, on all listeners. \
+         Clients without a login count as anonymous.",
+    );
+    for (user, totals) in &users {
+        for (class, count) in
+            [("read", totals.reads), ("write", totals.writes), ("other", totals.other_requests)]
+        {
+            page.sample(REQUESTS, &format!("{{user=\"{user}\",class=\"{class}\"}}"), count);
+        }
+    }
+    for (name, help, value_of) in OF_TOTALS {
+        page.family(name, "counter", help);
+        for (user, totals) in &users {
+            page.sample(name, &format!("{{user=\"{user}\"}}"), value_of(totals));
+        }
+    }
+    page.into_text()
+}
+
+/// The part of the page with the gauges.
 pub(crate) fn text(fullest_quota: Option<f64>, report: &UsageReport) -> String {
     let mut page = Page::default();
     if let Some(ratio) = fullest_quota {

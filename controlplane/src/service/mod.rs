@@ -1,6 +1,7 @@
 //! The handlers: plain functions from a typed request to a typed response, independent of the protocol.
 
 pub(crate) mod access;
+pub(crate) mod activity;
 pub(crate) mod archive;
 pub(crate) mod audit;
 pub(crate) mod audit_merge;

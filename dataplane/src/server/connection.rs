@@ -94,6 +94,8 @@ pub(crate) struct Connection<'a, S> {
     capabilities: Capabilities,
     /// Bytes to ask for next: as many as the last reads suggest.
     read_bytes: usize,
+    /// Bytes that have reached `input`, and are not in the totals of the user yet.
+    uncounted_bytes: usize,
     replies: Replies,
     session: Session,
     /// Empty while the connection waits for its client.
@@ -177,6 +179,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         session.client().set_arrival(server.gateway.arrival());
         Self {
             stream,
+            uncounted_bytes: input.len(),
             input,
             ahead: ReadAhead::default(),
             request_room: Taken::default(),
@@ -215,6 +218,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn step(&mut self) -> Result<(), End> {
         self.slot.mark_busy();
         let needs_more = self.handle().await?;
+        // After the requests are handled, so that a login counts for its user.
+        if self.uncounted_bytes > 0 {
+            self.session.client().totals().count_received(std::mem::take(&mut self.uncounted_bytes));
+        }
         self.forward().await?;
         if needs_more && self.replies.is_done() && self.ending.is_some() {
             return self.ending.take().map_or(Ok(()), Err);
@@ -233,7 +240,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.collect().await?;
             }
             Event::Received(0) => self.ending = Some(End::Closed),
-            Event::Received(_) => {
+            Event::Received(len) => {
+                self.uncounted_bytes += len;
                 self.clock.received_at = Instant::now();
                 self.clock.is_quiet = false;
                 self.session.client().set_arrival(self.server.gateway.arrival());
@@ -291,7 +299,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Appends the oldest part of the read-ahead to the input, which must have no complete request.
     fn take_read_ahead(&mut self) {
+        let len_before = self.input.len();
         if let Some(part) = self.ahead.move_part(&mut self.input) {
+            self.uncounted_bytes += self.input.len() - len_before;
             self.clock.received_at = self.clock.received_at.max(part.received_at);
             self.clock.is_quiet = false;
             self.session.client().set_arrival(part.arrival);
@@ -386,6 +396,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if matches!(request.opcode, Opcode::GrantLease | Opcode::RenewLease) {
             self.slot.note_lease();
         }
+        if request.payload.len() > LARGE_MESSAGE_BYTES {
+            self.session.client().note_request_size(&request, request.payload.len());
+        }
         let span = self.request_span(&request);
         let opcode = Some(request.opcode);
         // Nearly all requests get their context at once, and need no second look at the clock.
@@ -414,6 +427,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let Some(mut answer) = answer else { return Ok(()) };
         let len = body_len(answer.result());
         if len > LARGE_MESSAGE_BYTES {
+            self.session.client().note_request_size(&request, len);
             Box::pin(self.wait_for_answer_room(&mut answer, len)).await?;
         }
         self.answer(opcode, answer)
@@ -708,7 +722,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.arm();
         let is_open = self.ending.is_none();
         let reads_first = std::mem::take(&mut self.reads_first);
-        let Self { stream, input, ahead, read_bytes, replies, slot, server, clock, watches, .. } = self;
+        let Self { stream, input, ahead, read_bytes, replies, session, slot, server, clock, watches, .. } =
+            self;
+        let totals = session.client().totals();
         let (writes, outbox) = replies.parts();
         let writes = writes.filter(|_| !outbox.has_backlog());
         let mut finish = pin!(async {
@@ -721,8 +737,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if let Poll::Ready(answer) = finish.as_mut().poll(context) {
                 return Poll::Ready(Ok(Event::Answered(answer)));
             }
+            let has_sent_all = !outbox.is_empty() && outbox.poll_send(*stream, context)?.is_ready();
+            let sent_bytes = outbox.take_uncounted_bytes();
+            if sent_bytes > 0 {
+                totals.count_sent(sent_bytes);
+            }
             // Requests that waited for the answers to be sent can be handled now.
-            if !outbox.is_empty() && outbox.poll_send(*stream, context)?.is_ready() && !reads {
+            if has_sent_all && !reads {
                 return Poll::Ready(Ok(Event::Sent));
             }
             // First, so that neither a flood of input nor one of changes can delay it.

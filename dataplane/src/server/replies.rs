@@ -61,6 +61,8 @@ pub(crate) struct Outbox {
     stalled_since: Option<Instant>,
     /// All that the socket has taken.
     sent_bytes: u64,
+    /// What the socket has taken since [`take_uncounted_bytes`](Self::take_uncounted_bytes).
+    uncounted_bytes: usize,
 }
 
 /// Not even a short error reply fits in the frames that the client accepts.
@@ -89,6 +91,7 @@ impl Replies {
             is_unflushed: false,
             stalled_since: None,
             sent_bytes: 0,
+            uncounted_bytes: 0,
         };
         Self { outbox, writes: Pipeline::default(), waiting: VecDeque::new(), waiting_bytes: 0 }
     }
@@ -292,6 +295,11 @@ impl Outbox {
         vaylix_fairness::read_pause_max(self.sent_bytes)
     }
 
+    /// The bytes that the socket has taken since the last call.
+    pub(crate) fn take_uncounted_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.uncounted_bytes)
+    }
+
     /// Sends what the socket takes; ready when everything has been sent.
     pub(crate) fn poll_send<S>(&mut self, stream: &mut S, context: &mut Context<'_>) -> Poll<io::Result<()>>
     where
@@ -324,6 +332,7 @@ impl Outbox {
             }
             self.parts.pop_front_if(|part| part.is_empty());
             self.sent_bytes += sent as u64;
+            self.uncounted_bytes += sent;
             self.is_unflushed = true;
         }
         self.taken.release();

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tracing::Span;
-use vaylix_access::{Counters, Gateway, Metric};
+use vaylix_access::{Gateway, Metric, OpenConnection};
 use vaylix_fairness::ProbedSocket;
 use vaylix_proto::Code;
 use vaylix_proto::frame::{self, Compression};
@@ -48,36 +48,19 @@ pub(crate) async fn serve_connection(
     mut slot: ConnectionSlot,
     server: Arc<Server>,
 ) {
-    let _counted = Counted::new(server.gateway.counters());
+    let counted = Some(OpenConnection::new(&server.gateway));
     let connection_id = slot.id().0;
     let span = tracing::info_span!(target: "server.connection", "connection", connection_id, %peer);
     if let Err(error) = sockets::prepare(&stream) {
         tracing::debug!(target: "server.connection", parent: &span, %error, "failed to set socket options");
     }
     let hello_by = Instant::now().checked_add(server.settings.hello_timeout);
-    let mut context = ConnectionContext { slot: &mut slot, server: &server, peer, span: &span, hello_by };
+    let mut context =
+        ConnectionContext { slot: &mut slot, server: &server, peer, span: &span, hello_by, counted };
     // Boxed, so that a connection is not as large as both futures together.
     match &server.settings.tls {
         None => Box::pin(context.run(ProbedSocket::new(stream))).await,
         Some(tls) => Box::pin(context.run_tls(stream, tls)).await,
-    }
-}
-
-/// A connection being counted.
-struct Counted<'a>(&'a Counters);
-
-impl<'a> Counted<'a> {
-    fn new(counters: &'a Counters) -> Self {
-        counters.increment(Metric::ConnectionsAccepted);
-        counters.increment(Metric::ConnectionsActive);
-        Self(counters)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.decrement(Metric::ConnectionsActive);
-        self.0.increment(Metric::ConnectionsCompleted);
     }
 }
 
@@ -89,6 +72,8 @@ struct ConnectionContext<'a> {
     span: &'a Span,
     /// When the hello must be complete; none: the time is beyond the clock.
     hello_by: Option<Instant>,
+    /// None once the other side has proved to be a node, and so is no client.
+    counted: Option<OpenConnection>,
 }
 
 impl ConnectionContext<'_> {
@@ -174,11 +159,14 @@ impl ConnectionContext<'_> {
         let mut session = PeerSession::new(stream, hello.into_rest(), agreement.compression, &handler);
         let end = match self.in_time(session.authenticate(&secret)).await {
             Some(Ok(_)) if !self.slot.become_peer() => return,
-            // The registry may close the connection at any time.
-            Some(Ok(caller)) => tokio::select! {
-                end = session.serve(caller) => end,
-                () = self.slot.close_requested() => return,
-            },
+            Some(Ok(caller)) => {
+                self.counted = None;
+                // The registry may close the connection at any time.
+                tokio::select! {
+                    end = session.serve(caller) => end,
+                    () = self.slot.close_requested() => return,
+                }
+            }
             Some(Err(end)) => end,
             None => peers::End::Closed,
         };

@@ -12,6 +12,7 @@
 //!
 //! A client that stops reading loses its connection. [`ProbedSocket`] tells it from one that reads slowly.
 
+mod busy_time;
 mod by_user;
 mod connections;
 mod holders;
@@ -21,6 +22,7 @@ mod ready_tasks;
 mod turns;
 mod user;
 
+pub use busy_time::BusyTime;
 pub use by_user::Rooms;
 pub use connections::{Connections, Evicted, NoPlace};
 pub use holders::{Claim, oldest_of_most_frequent};

@@ -24,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, yield_now};
 
+use crate::busy_time::BusyTime;
 use crate::by_user::ByUser;
 use crate::user::User;
 
@@ -60,6 +61,7 @@ struct Account {
     /// The tasks that wait for a turn. Further tasks queue behind them.
     waiting: AtomicUsize,
     queued: Arc<Semaphore>,
+    busy: Arc<BusyTime>,
 }
 
 impl Turns {
@@ -94,6 +96,7 @@ impl Turns {
             debt_us: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             queued: Arc::new(Semaphore::new(QUEUED_PER_THREAD * self.0.threads)),
+            busy: BusyTime::of(user),
         })
     }
 }
@@ -209,6 +212,7 @@ impl Account {
         if self.user == User::NODE {
             return;
         }
+        self.busy.add(used_us);
         let debt_max_us = DEBT_SLICES_MAX * self.slice_us();
         if self.debt_us.update(Relaxed, Relaxed, |debt_us| (debt_us + used_us).min(debt_max_us)) == 0 {
             self.turns.0.runtime.spawn(Arc::clone(self).pay_back());
@@ -228,7 +232,7 @@ impl Account {
     }
 }
 
-fn coarse_us() -> u64 {
+pub(crate) fn coarse_us() -> u64 {
     #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::MonotonicCoarse);
     #[cfg(not(target_os = "linux"))]
@@ -315,6 +319,17 @@ mod tests {
         assert_eq!(runtime.block_on(users).unwrap(), [stranger, User::named("shop"), User::named("shop")]);
         work_for(User::named("shop"));
         assert_eq!(runtime.block_on(inherit(async { current() })), User::NODE);
+    }
+
+    #[test]
+    fn the_busy_time_of_a_user_outlasts_its_tasks() {
+        let (runtime, turns) = one_thread();
+        let users = ["busy", "idle"].map(User::named);
+        let times = users.map(BusyTime::of);
+        for _ in 0..3 {
+            runtime.block_on(turns.spawn(users[0], async { work(700) })).unwrap();
+        }
+        assert_eq!(times.map(|time| time.micros()), [2100, 0]);
     }
 
     #[test]

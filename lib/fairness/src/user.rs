@@ -1,6 +1,6 @@
 //! Who uses the server.
 
-use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::LazyLock;
 
@@ -11,6 +11,9 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct User(u64);
 
+/// Set in the value of an address, and in no other.
+const ADDRESS_BIT: u64 = 1;
+
 impl User {
     /// The node itself, and other nodes. Their work never waits for a turn.
     pub const NODE: Self = Self(0);
@@ -18,17 +21,17 @@ impl User {
     /// The user of this name.
     #[must_use]
     pub fn named(name: &str) -> Self {
-        Self::of(name)
+        Self((HASHER.hash_one(name) & !ADDRESS_BIT).max(2))
     }
 
     /// All clients at this address that have not logged in.
     #[must_use]
     pub fn at(address: IpAddr) -> Self {
-        Self::of(address)
+        Self(HASHER.hash_one(address) | ADDRESS_BIT)
     }
 
-    fn of(name: impl Hash) -> Self {
-        Self(HASHER.hash_one(name).max(1))
+    pub(crate) fn is_address(self) -> bool {
+        self.0 & ADDRESS_BIT != 0
     }
 }
 

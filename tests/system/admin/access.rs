@@ -4,6 +4,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 use vaylix_admin_proto::v1::access_service_client::AccessServiceClient;
+use vaylix_admin_proto::v1::activity_service_client::ActivityServiceClient;
 use vaylix_admin_proto::v1::archive_service_client::ArchiveServiceClient;
 use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
@@ -87,6 +88,7 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("DeletePrefix", Some("admin")),
     ("SetQuota", Some("admin")),
     ("GetTeamUsage", None),
+    ("GetActivity", None),
     ("GetKey", Some("read")),
     ("PutKey", Some("write")),
     ("DeleteKey", Some("write")),
@@ -172,6 +174,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let mut cluster = ClusterServiceClient::new(channel.clone());
     let mut maintenance = MaintenanceServiceClient::new(channel.clone());
     let mut access = AccessServiceClient::new(channel.clone());
+    let mut activity = ActivityServiceClient::new(channel.clone());
     let mut archive = ArchiveServiceClient::new(channel.clone());
     let mut backup = BackupServiceClient::new(channel.clone());
     let mut audit = AuditServiceClient::new(channel.clone());
@@ -290,6 +293,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(configuration.set_quota(request))
         }
         "GetTeamUsage" => call!(configuration.get_team_usage(GetTeamUsageRequest::default())),
+        "GetActivity" => call!(activity.get_activity(GetActivityRequest::default())),
         "GetKey" => call!(keys.get_key(GetKeyRequest { escaped: false, key: name(), reveal: None })),
         // On condition that the key is there, which it is not.
         "PutKey" => {

@@ -88,6 +88,7 @@ const METHODS: &[Excuse] = &[
             "list_waiters",
             "list_usage",
             "get_team_usage",
+            "get_activity",
             "who_am_i",
             "get_session",
             "get_rights",

@@ -116,6 +116,7 @@ impl Gateway {
     pub fn client_from_forwarded(&self, login: &ForwardedLogin) -> Result<ClientContext, ErrorReply> {
         vaylix_fairness::work_for(login.user());
         let mut client = self.new_client(login.connection());
+        client.is_remote = true;
         if let Some(user) = &login.user {
             let policy = self.policy()?;
             let identity = match (&user.token, &user.jwt) {

@@ -7,6 +7,7 @@ use vaylix_proto::{Command, WriteId};
 
 use super::LEADER_TIME_MAX;
 use super::commands::{Execution, Forwarded};
+use crate::core::activity::subject::{Subject, first_keys};
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::DeferredCommand;
 use crate::core::{ClientContext, Gateway, RequestContext, errors};
@@ -42,11 +43,12 @@ impl ForwardedRequests {
     pub fn push(
         &mut self,
         gateway: &Gateway,
-        DeferredCommand { command, context }: DeferredCommand,
+        DeferredCommand { command, mut context }: DeferredCommand,
         write: Option<WriteId>,
         payload_len: usize,
         answer_bytes_max: usize,
     ) {
+        context.name_subject(|| Subject::of(first_keys(&command)));
         let returned_len = command.returned_key().map_or(0, |_| gateway.limits().value_bytes_max);
         self.bytes += payload_len + returned_len + gateway.steps_answer_len(&command, answer_bytes_max);
         let execution = Execution { write, answer_bytes_max: Some(answer_bytes_max), ..Execution::default() };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use vaylix_consensus::host;
 use vaylix_consensus::throttle::{self, Throttle};
-use vaylix_fairness::Rooms;
+use vaylix_fairness::{BusyTime, Rooms};
 use vaylix_proto::ErrorReply;
 
 use crate::core::errors;
@@ -51,8 +51,9 @@ impl ConcurrencyLimit {
     ) -> Result<T, ErrorReply> {
         let permit = self.permit().await?;
         let (done, result) = oneshot::channel();
+        let busy = BusyTime::of(vaylix_fairness::current());
         run_blocking(Box::new(move || {
-            let result = job();
+            let result = busy.measure(job);
             drop(permit);
             // The caller may have gone.
             _ = done.send(result);

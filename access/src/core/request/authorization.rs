@@ -17,6 +17,7 @@ use super::admission::{
     Transaction,
 };
 use super::operation::OperationRefusal;
+use crate::core::activity::subject::{Subject, first_keys};
 use crate::core::auth::claimed_name;
 use crate::core::auth::session::{self, SessionChoice};
 use crate::core::write::rules::op_of;
@@ -97,6 +98,7 @@ impl Gateway {
             return refuse(context, errors::login_required());
         }
         let has_audited_keys = !policy.audited.is_empty();
+        context.name_subject(|| Subject::of(first_keys(&command)));
         name_keys(&mut context, &command, &policy);
         // Writes in flight hold slots until they are answered, so the session must not wait for more.
         if has_audited_keys && !context.try_reserve_audit_slots() && session.writes_in_flight {

@@ -11,13 +11,15 @@ use tracing::Span;
 use vaylix_consensus::{BoxFuture, Consistency, Node, ReadError, View};
 use vaylix_engine::state::StateView;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, api_token};
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text, api_token};
 
 use super::admission::{Admission, AuthorizedRequest, SessionState};
 use super::operation::OperationRefusal;
 use super::{AuditOperation, AuditedResponse};
+use crate::core::activity::subject::{Subject, first_keys};
 use crate::core::execute::payload;
 use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
+use crate::core::latency::RequestClass;
 use crate::core::limits::READ_CONFIRMATION_TIMEOUT;
 use crate::core::watch::Watches;
 use crate::core::{ClientContext, Gateway, Identity, Keys, Listener, Operation, RequestContext, errors};
@@ -234,13 +236,19 @@ impl Caller {
         Box::pin(async move {
             self.executor = None;
             let commands = [Forwarded { id: self.request_id, command, execution }];
-            if let Some(time_max) = self.leader_time_max
-                && let Some(mut answer) =
+            if let Some(time_max) = self.leader_time_max {
+                let command = &commands[0].command;
+                let name = Text::from_static(command.opcode().name());
+                let relay = self.relay(name, RequestClass::of(&command.rules()), first_keys(command));
+                if let Some(mut answer) =
                     self.gateway.forward_commands(&mut self.client, &commands, time_max).await
-                && let Some(result) = answer.results.pop()
-            {
-                self.executor = answer.executor;
-                return result;
+                    && let Some(result) = answer.results.pop()
+                {
+                    self.executor = answer.executor;
+                    relay.finish(result.is_ok());
+                    return result;
+                }
+                relay.abandon();
             }
             let [Forwarded { command, .. }] = commands;
             let admitted = self.authorize_for(command, execution).await?;
@@ -374,6 +382,7 @@ impl Caller {
         keys: Keys<'_>,
     ) -> Result<RequestContext, CallError> {
         let mut context = self.authorize_operation(operation).await?;
+        context.name_subject(|| Subject::of(Some(keys)));
         context.name_reads(&self.gateway.audited_prefixes(), [keys]);
         match context.reserve_for_reads().await {
             Ok(()) => Ok(context),

@@ -43,21 +43,23 @@ impl Entry {
             || self.client.connection.listener == Listener::ControlPlane && names_keys()
     }
 
-    /// Writes the audit events of the request.
+    /// Writes the audit events of the request, and counts it.
     pub(super) fn record(&mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
         if let Some(span) = &self.span {
             finish(span, result);
         }
-        if self.is_forwarded {
-            return;
+        if !self.is_forwarded {
+            self.write_events(result, latency);
         }
+        self.count_response(result, latency);
+    }
+
+    #[inline]
+    fn write_events(&mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
         let recorder = &*self.client.recorder;
-        recorder.latencies.count(self.operation.class(), latency, result.is_ok());
-        let settings = recorder.audit.settings();
-        let slow = settings.slow_command_threshold.filter(|threshold| latency >= *threshold);
         let code = result.as_ref().err().map(|refusal| &*refusal.code);
         let refusal = result.as_ref().err().and_then(|reply| self.refusal_kind(reply));
-        if !self.is_described() && !settings.commands && refusal.is_none() && slow.is_none() {
+        if !self.is_described() && !recorder.audit.settings().commands && refusal.is_none() {
             return;
         }
         let (user, token) = self.client.names();
@@ -68,12 +70,7 @@ impl Entry {
             token: token.as_deref(),
             request_id: self.id,
             opcode: self.operation.name(),
-            status: match result {
-                // A write that returns the previous value may have created its key.
-                Ok(Reply::NotFound) if self.has_changed != Some(true) => "not_found",
-                Ok(_) => "ok",
-                Err(_) => "error",
-            },
+            status: self.status(result),
             latency,
         };
         let reservation = self.reservation.take();
@@ -82,9 +79,15 @@ impl Entry {
             Some((kind, reply)) => self.record_refusal(kind, reply, &mut events),
             None => self.record_execution(&mut events),
         }
-        if let Some(threshold) = slow {
-            recorder.counters.increment(Metric::SlowCommands);
-            events.write_slow(threshold);
+    }
+
+    /// The field `status` of its events.
+    pub(super) fn status(&self, result: &Result<Reply, ErrorReply>) -> &'static str {
+        match result {
+            // A write that returns the previous value may have created its key.
+            Ok(Reply::NotFound) if self.has_changed != Some(true) => "not_found",
+            Ok(_) => "ok",
+            Err(_) => "error",
         }
     }
 
@@ -203,18 +206,6 @@ impl Events<'_> {
             self.write("command", &details, SuppressionKind::Unchanged);
         }
     }
-
-    fn write_slow(&self, threshold: Duration) {
-        if !self.audit.admit_event(SuppressionKind::Slow, &self.header) {
-            return;
-        }
-        let latency_ms = self.header.latency.as_millis().to_string();
-        let threshold_ms = threshold.as_millis().to_string();
-        let details =
-            [("latency_ms", &*latency_ms), ("opcode", self.header.opcode), ("threshold_ms", &*threshold_ms)];
-        let event = Event::new(self.now_ms, &self.header, None, "slow_command", &details);
-        self.audit.write(event, None, SuppressionKind::Slow);
-    }
 }
 
 /// The audit of the keys that a stream follows. A prefix can become audited while the stream is open.
@@ -240,6 +231,38 @@ impl StreamAudit {
 }
 
 impl ClientInfo {
+    /// Counts and audits a request whose latency has reached the threshold.
+    #[cold]
+    pub(super) fn record_slow(
+        &self,
+        id: RequestId,
+        opcode: &str,
+        status: &'static str,
+        latency: Duration,
+        threshold: Duration,
+    ) {
+        self.recorder.counters.increment(Metric::SlowCommands);
+        let (user, token) = self.names();
+        let header = EventHeader {
+            connection_id: self.connection.id,
+            peer: Some(self.connection.peer),
+            username: user.as_deref(),
+            token: token.as_deref(),
+            request_id: id,
+            opcode,
+            status,
+            latency,
+        };
+        if !self.recorder.audit.admit_event(SuppressionKind::Slow, &header) {
+            return;
+        }
+        let latency_ms = latency.as_millis().to_string();
+        let threshold_ms = threshold.as_millis().to_string();
+        let details = [("latency_ms", &*latency_ms), ("opcode", opcode), ("threshold_ms", &*threshold_ms)];
+        let event = Event::new(now_ms(), &header, None, "slow_command", &details);
+        self.recorder.audit.write(event, None, SuppressionKind::Slow);
+    }
+
     /// Audits the end of a watch, if commands are audited.
     pub(crate) fn record_watch_end(&self, id: RequestId, pattern: &str, changes: u64) {
         if self.recorder.audit.settings().commands {

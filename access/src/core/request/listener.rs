@@ -1,12 +1,14 @@
 //! Where a client is connected.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use vaylix_fairness::{Bucket, Claim, User};
 
-use crate::core::{Gateway, Identity};
+use super::recorder::Recorder;
+use crate::core::{Gateway, Identity, Metric};
 
 /// A listener of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,19 +59,40 @@ pub struct Connection {
     pub peer: SocketAddr,
 }
 
+/// Counts a client connection in the metrics until it is dropped.
+pub struct OpenConnection(Arc<Recorder>);
+
+impl OpenConnection {
+    /// Counts a connection that was just accepted.
+    #[must_use]
+    pub fn new(gateway: &Gateway) -> Self {
+        gateway.counters().increment(Metric::ConnectionsAccepted);
+        gateway.counters().increment(Metric::ConnectionsActive);
+        Self(Arc::clone(&gateway.recorder))
+    }
+}
+
+impl Drop for OpenConnection {
+    fn drop(&mut self) {
+        self.0.counters.decrement(Metric::ConnectionsActive);
+        self.0.counters.increment(Metric::ConnectionsCompleted);
+    }
+}
+
 /// A connection whose requests run side by side, as those of HTTP do, and share one rate limit.
-#[derive(Debug)]
 pub struct SharedConnection {
     /// Identifies the client in every request of the connection.
     pub client: Connection,
     rate: Mutex<Bucket>,
+    _open: OpenConnection,
 }
 
 impl SharedConnection {
     /// A new connection, with the gateway's rate limit.
     #[must_use]
     pub fn new(gateway: &Gateway, client: Connection) -> Self {
-        Self { client, rate: Mutex::new(Bucket::new(gateway.limits().request_rate, Instant::now())) }
+        let rate = Mutex::new(Bucket::new(gateway.limits().request_rate, Instant::now()));
+        Self { client, rate, _open: OpenConnection::new(gateway) }
     }
 
     /// Counts a request towards the rate limit; false if it exceeds the limit.

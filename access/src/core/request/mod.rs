@@ -8,6 +8,7 @@
 pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
+pub(crate) mod counting;
 pub(crate) mod events;
 pub(crate) mod listener;
 pub(crate) mod operation;
@@ -25,14 +26,17 @@ use parking_lot::Mutex;
 use tracing::Span;
 use vaylix_consensus::{Arrival, BoxFuture};
 use vaylix_engine::Key;
-use vaylix_policy::{AuditedPrefixes, Validity};
+use vaylix_policy::{ANONYMOUS, AuditedPrefixes, Validity};
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
+use self::counting::Counting;
 use self::events::StreamAudit;
 use self::recorder::Recorder;
+use crate::core::activity::Sample;
+use crate::core::activity::totals::UserTotals;
 use crate::core::audit::named_keys::{NamedKeys, changed_by};
 use crate::core::audit::{AuditReservation, SuppressionKind};
 use crate::core::auth::session::SessionView;
@@ -46,6 +50,10 @@ use crate::core::{AuditDetails, CallError, Connection, Effects, Identity, Keys, 
 pub struct ClientContext {
     info: Arc<ClientInfo>,
     identity: Option<Identity>,
+    /// The totals of the user of `identity`.
+    totals: Arc<UserTotals>,
+    /// Whether the client is connected to another node, which has forwarded its request.
+    pub(crate) is_remote: bool,
     /// Whether its reads must be linearizable, on a follower too.
     pub(crate) linearizable_reads: bool,
     /// Set once the request may read the applied state without further checks: the log time of its reads.
@@ -146,6 +154,7 @@ impl fmt::Debug for ClientInfo {
 
 impl ClientContext {
     pub(crate) fn new(recorder: Arc<Recorder>, connection: Connection, identity: Option<Identity>) -> Self {
+        let totals = recorder.activity.totals_of_login(None);
         let info = Arc::new(ClientInfo {
             recorder,
             connection,
@@ -158,6 +167,8 @@ impl ClientContext {
         let mut client = Self {
             info,
             identity: None,
+            totals,
+            is_remote: false,
             linearizable_reads: false,
             read_time_ms: None,
             arrival: None,
@@ -238,6 +249,9 @@ impl ClientContext {
     }
 
     pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
+        if self.totals.name() != identity.as_ref().map_or(ANONYMOUS, |login| login.user()) {
+            self.totals = self.info.recorder.activity.totals_of_login(identity.as_ref());
+        }
         self.info.set_login(identity.clone());
         self.identity = identity;
     }
@@ -253,7 +267,7 @@ impl ClientContext {
             _ if audit.is_failing() => return None,
             count => entry.reservation = Some(audit.try_reserve(count)?),
         }
-        Some(RequestContext(Some(entry)))
+        Some(self.begin(entry))
     }
 
     /// Waits until the audit queue has slots for the events of a request. While the log cannot be written,
@@ -265,7 +279,7 @@ impl ClientContext {
         now: Instant,
     ) -> BoxFuture<'_, ControlFlow<AuditedResponse, RequestContext>> {
         Box::pin(async move {
-            let mut context = RequestContext(Some(self.command_entry(id, opcode, now)));
+            let mut context = self.begin(self.command_entry(id, opcode, now));
             match context.reserve_audit_events().await {
                 Ok(()) => ControlFlow::Continue(context),
                 Err(refusal) => ControlFlow::Break(context.refuse(refusal)),
@@ -280,7 +294,7 @@ impl ClientContext {
         operation: AuditOperation,
         details: Option<AuditDetails>,
     ) -> Result<RequestContext, CallError> {
-        let mut context = RequestContext(Some(self.operation_entry(id, operation, Instant::now())));
+        let mut context = self.begin(self.operation_entry(id, operation, Instant::now()));
         context.set_audit_details(details);
         match context.reserve_audit_events().await {
             Ok(()) => Ok(context),
@@ -305,6 +319,8 @@ impl ClientContext {
             reservation: None,
             audit_details: None,
             is_forwarded: false,
+            counting: if self.is_remote { Counting::Elsewhere } else { Counting::Pending },
+            sample: None,
             names: None,
             changes_audited_keys: false,
             has_changed: None,
@@ -368,6 +384,9 @@ struct Entry {
     audit_details: Option<Box<AuditDetails>>,
     /// Whether the leader has executed the request, and so writes its events.
     is_forwarded: bool,
+    counting: Counting,
+    /// Most requests are not sampled.
+    sample: Option<Box<Sample>>,
     names: Option<Box<Names>>,
     /// Whether the request may change a key under an audited prefix.
     changes_audited_keys: bool,

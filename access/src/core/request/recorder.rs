@@ -1,5 +1,8 @@
 //! The last step of a request: what is recorded of it.
 
+use std::time::Duration;
+
+use crate::core::activity::Activity;
 use crate::core::audit;
 use crate::core::audit::token_addresses::TokenAddresses;
 use crate::core::audit::token_uses::TokenUses;
@@ -15,6 +18,7 @@ pub(crate) struct Recorder {
     pub(crate) token_addresses: TokenAddresses,
     pub(crate) counters: Counters,
     pub(crate) latencies: Latencies,
+    pub(crate) activity: Activity,
 }
 
 impl Recorder {
@@ -26,6 +30,13 @@ impl Recorder {
             token_addresses: TokenAddresses::default(),
             counters: Counters::default(),
             latencies: Latencies::default(),
+            activity: Activity::default(),
         }
+    }
+
+    /// The threshold for slow requests, if this latency has reached it.
+    #[inline]
+    pub(crate) fn exceeded_threshold(&self, latency: Duration) -> Option<Duration> {
+        self.audit.settings().slow_command_threshold.filter(|threshold| latency >= *threshold)
     }
 }

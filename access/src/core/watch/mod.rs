@@ -41,6 +41,8 @@ use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
 
 use self::cursor::{Next, WatchCursor};
 use self::slot::{Interest, Signal};
+use crate::core::activity::subject::Subject;
+use crate::core::activity::totals::UserTotals;
 use crate::core::convert::hex;
 use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::core::request::events::StreamAudit;
@@ -98,6 +100,7 @@ struct Watch {
     /// How often the session had been terminated when the watch began.
     terminations: u64,
     changes: u64,
+    totals: Arc<UserTotals>,
     audit: StreamAudit,
 }
 
@@ -273,6 +276,7 @@ impl Watches {
             let is_allowed = |revision: &u64| could_read_since(&self.gateway, *revision, identity, &pattern);
             after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
         });
+        let totals = self.gateway.recorder.activity.totals_of_login(Some(identity));
         self.last_tag += 1;
         let interest = Interest {
             user: identity.user().clone(),
@@ -291,7 +295,8 @@ impl Watches {
         history.suspend(false);
         audit.update(&self.info, &self.gateway.audited_prefixes(), Keys::Matching(&pattern));
         let cursor = WatchCursor::new(options, self.has_absolute_expiry, pattern, slot, after, &self.gateway);
-        self.each.insert(self.last_tag, Watch { id, authorized, cursor, terminations, changes: 0, audit });
+        let watch = Watch { id, authorized, cursor, terminations, changes: 0, totals, audit };
+        self.each.insert(self.last_tag, watch);
         self.info.set_watches(self.each.len());
         Ok(Reply::Ok)
     }
@@ -351,7 +356,7 @@ impl Watches {
             };
             match watch.next(&self.gateway, frame_len_max, &mut self.spent) {
                 Ok(Next::Send(push, revision)) => {
-                    watch.count(&self.gateway, &push);
+                    watch.count(&self.gateway, &self.info, &push);
                     return Some(PushFrame { id: watch.id, revision, content: Ok(push) });
                 }
                 Ok(Next::Again) => self.is_busy = true,
@@ -440,11 +445,14 @@ impl Watch {
         Ok(next)
     }
 
-    fn count(&mut self, gateway: &Gateway, push: &Push) {
+    fn count(&mut self, gateway: &Gateway, info: &ClientInfo, push: &Push) {
         match push {
             Push::Changes { changes, .. } => {
-                gateway.counters().add(Metric::WatchChanges, changes.len() as u64);
-                self.changes += changes.len() as u64;
+                let count = changes.len() as u64;
+                let subject = || Subject::of(Some(Keys::Matching(&self.cursor.pattern)));
+                gateway.recorder.activity.count_changes(&self.totals, info.address(), count, subject);
+                gateway.counters().add(Metric::WatchChanges, count);
+                self.changes += count;
             }
             Push::Resync(_) => gateway.counters().increment(Metric::WatchResyncs),
             _ => {}
