@@ -15,6 +15,13 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
         .client
         .list(|page| ListLocksRequest { page, binary_keys: true }, |all| &mut all.next_token)
         .await?;
+    session.ui.show(&all, &lock_table(&all.locks))
+}
+
+/// Contended locks come first, because most leased keys are not locks.
+fn lock_table(locks: &[Lock]) -> String {
+    let (contended, others): (Vec<_>, Vec<_>) =
+        locks.iter().partition(|lock| lock.waiting_count > 0 || lock.is_waiter);
     let row = |lock: &Lock| {
         let lease = lock.lease.clone().unwrap_or_default();
         let missing = match (lock.value_denied, lock.secret) {
@@ -33,7 +40,7 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
         ]
     };
     let heads = ["KEY", "TOKEN", "LEASE", "OWNER", "LEFT", "WAITING", "VALUE"];
-    session.ui.show(&all, &table(&heads, all.locks.iter().map(row)))
+    table(&heads, contended.into_iter().chain(others).map(row))
 }
 
 pub(super) async fn leases(mut session: Session) -> Result<(), Error> {
@@ -186,5 +193,25 @@ mod tests {
         (lock.waiting, lock.waiting_count) = (vec![95, 97], 2);
         assert!(lock_text(&lock).ends_with("lease 95 gets it, the first of 2 that wait"));
         assert_eq!(time_left(&Lease::default()), "-", "only the leader knows it");
+    }
+
+    #[test]
+    fn contended_locks_are_listed_first() {
+        let lock = |key: &str, waiting_count, is_waiter| Lock {
+            key: key.into(),
+            waiting_count,
+            is_waiter,
+            ..Default::default()
+        };
+        let locks = [
+            lock("a", 0, false),
+            lock("b", 2, false),
+            lock("c", 0, false),
+            lock("d/1", 1, false),
+            lock("d/2", 0, true),
+        ];
+        let text = lock_table(&locks);
+        let keys: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(keys, ["KEY", "b", "d/1", "d/2", "a", "c"]);
     }
 }
