@@ -108,15 +108,23 @@ impl Layout {
     }
 }
 
-/// What an event is about: a member, keys, a user or role, a token's subject, or the reason for a refusal.
+/// What an event is about: a member, keys, a user or role, a token's subject, a latency, or the reason for a refusal.
 fn subject(event: &AuditEvent) -> String {
     let detail = |name| escaped(event.details.get(name).map_or("", String::as_str));
     match (&*event.event_type, keys(event)) {
         ("membership", _) => format!("{} at {}: {}", detail("node_id"), detail("address"), detail("state")),
         ("auth", _) => {
-            let parts = ["subject", "reason", "claims"].map(detail);
+            // A failed login has no user, only the name that the client has sent.
+            let is_unnamed = event.status == "error" && detail("subject").is_empty();
+            let name = if is_unnamed { detail("username") } else { detail("subject") };
+            let parts = [name, detail("reason"), detail("claims")];
             parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
         }
+        ("slow_command", _) => format!("{} ms", detail("latency_ms")),
+        ("user_limit", _) => match &*detail("requests_per_second") {
+            "off" => format!("user {}, off", detail("target_user")),
+            rate => format!("user {}, {rate} per second", detail("target_user")),
+        },
         ("command", keys) if keys.is_empty() => detail("reason"),
         (event_type, _) if event_type.starts_with("rbac_") || event_type == "trust_add" => access(event),
         (_, keys) => keys,
@@ -411,6 +419,32 @@ async fn verify(mut session: Session) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn subject_of(event_type: &str, status: &str, details: &[(&str, &str)]) -> String {
+        let details = details.iter().map(|(name, text)| (name.to_string(), text.to_string())).collect();
+        subject(&AuditEvent {
+            event_type: event_type.into(),
+            status: status.into(),
+            details,
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn a_failed_login_shows_the_name_that_was_tried() {
+        assert_eq!(subject_of("auth", "error", &[("username", "shop\x1b")]), "shop\\u{1b}");
+        assert_eq!(subject_of("auth", "ok", &[("username", "shop")]), "");
+        let of_jwt = [("username", "shop"), ("subject", "pod"), ("reason", "expired")];
+        assert_eq!(subject_of("auth", "error", &of_jwt), "pod: expired");
+    }
+
+    #[test]
+    fn a_slow_command_shows_its_latency() {
+        assert_eq!(
+            subject_of("slow_command", "ok", &[("latency_ms", "1204"), ("threshold_ms", "100")]),
+            "1204 ms"
+        );
+    }
 
     #[test]
     fn a_misspelt_type_is_refused_with_those_there_are() {
