@@ -560,7 +560,7 @@ pub(crate) struct WatchChoice {
 /// The commands for locks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockVerb {
-    /// List locks with their holders and waiters
+    /// List locks with their holders and waiters, contended locks first
     #[command(alias = "ls")]
     List,
     /// List the leases waiting for a lock, in queue order
@@ -922,6 +922,10 @@ pub(crate) enum UserVerb {
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
     },
+    /// Slow down or pause a user for a time, on all nodes. The user keeps its leases and locks
+    #[command(override_usage = "vaylixctl user limit <NAME> <RATE> --for <DURATION>\n       \
+                                vaylixctl user limit <NAME> off")]
+    Limit(crate::commands::user_limit::LimitOptions),
 }
 
 /// The commands for roles.

@@ -7,7 +7,7 @@ use vaylix_proto::text::grant_warning;
 use super::cluster::get_status;
 use super::identity::resets;
 use super::missing::{add_missing, describe_missing};
-use super::{Session, existing, lost_keys, remaining_tokens};
+use super::{Session, existing, lost_keys, remaining_tokens, user_limit};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
@@ -112,6 +112,7 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             let [permission, key] = [permission, key].map(|text| text.clone().unwrap_or_default());
             rights(session, GetRightsRequest { name: name.clone(), permission, key }).await
         }
+        UserVerb::Limit(options) => user_limit::run(session, options).await,
     }
 }
 

@@ -99,6 +99,7 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("trust_remove", "A user removed a trust rule."),
     ("trust_reset", "A user made a trust rule reject all tokens issued earlier."),
     ("upgrade_finalized", "A user finalized an upgrade."),
+    ("user_limit", "An administrator set or lifted a temporary limit on a user's request rate."),
     ("watch_ended", "A watch was closed. This event is recorded only with `--audit-commands`."),
 ];
 

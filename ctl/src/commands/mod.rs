@@ -31,6 +31,7 @@ mod top;
 mod txn;
 mod upgrade;
 mod usage;
+pub(crate) mod user_limit;
 mod watch;
 
 use std::io::Read;

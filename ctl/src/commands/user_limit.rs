@@ -1,0 +1,72 @@
+//! `user limit`: slows or pauses one user for a time.
+
+use clap::Args;
+use vaylix_admin_proto::v1::*;
+
+use super::Session;
+use super::missing::check_complete;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::options::life;
+use crate::output::print_status;
+use crate::render::{escaped, time};
+
+const ELECTION_WARNING: &str = "warning: the user keeps its leases and locks, but can lose an election that it \
+     renews by writing a key, as Kubernetes does";
+
+/// The arguments of `user limit`.
+#[derive(Debug, Args)]
+pub(crate) struct LimitOptions {
+    /// User name
+    name: String,
+    /// Requests per second on each node; 0 pauses the user, and `off` lifts the limit
+    #[arg(value_parser = rate)]
+    rate: Rate,
+    /// How long the limit lasts, such as 10m or 1h; at most 7d
+    #[arg(long = "for", value_name = "DURATION", value_parser = life)]
+    duration_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Rate {
+    PerSecond(u32),
+    Off,
+}
+
+fn rate(text: &str) -> Result<Rate, &'static str> {
+    if text == "off" {
+        return Ok(Rate::Off);
+    }
+    text.parse().map(Rate::PerSecond).map_err(|_| "expected a number of requests per second, or `off`")
+}
+
+pub(super) async fn run(mut session: Session, options: &LimitOptions) -> Result<(), Error> {
+    let (requests_per_second, duration_ms) = match (options.rate, options.duration_ms) {
+        (Rate::PerSecond(per_second), Some(duration_ms)) => (Some(per_second), duration_ms),
+        (Rate::PerSecond(_), None) => return Err(Error::usage("a limit needs a duration, such as --for 1h")),
+        (Rate::Off, None) => (None, 0),
+        (Rate::Off, Some(_)) => return Err(Error::usage("`off` cannot be combined with --for")),
+    };
+    let request = LimitUserRequest { name: options.name.clone(), requests_per_second, duration_ms };
+    let answer = session.client.call(Kind::CHANGE, request).await?;
+
+    let name = escaped(&options.name);
+    let nodes = escaped(&answer.node_names.join(", "));
+    let until = time::timestamp(time::now_ms().saturating_add(duration_ms));
+    let text = match requests_per_second {
+        None => format!("{name} is not limited on {nodes}"),
+        Some(0) => format!("{name} is paused on {nodes}, until {until} or a restart"),
+        Some(per_second) => {
+            let requests = if per_second == 1 { "request" } else { "requests" };
+            let each = if answer.node_names.len() == 1 { "" } else { "each of " };
+            format!(
+                "{name} is limited to {per_second} {requests} per second on {each}{nodes}, until {until} or a restart"
+            )
+        }
+    };
+    session.ui.show(&answer, &text)?;
+    if requests_per_second.is_some() {
+        print_status(ELECTION_WARNING)?;
+    }
+    check_complete(&answer.missing)
+}
