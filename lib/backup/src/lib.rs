@@ -37,6 +37,7 @@
 //! The [`Manifest`] beside a backup file shows whether the file is still the one that was written.
 
 pub mod access;
+mod compact;
 mod error;
 pub mod identity;
 pub mod leases;
@@ -58,7 +59,7 @@ pub use manifest::{Manifest, ManifestError};
 pub use prefixes::{Prefix, Quota};
 pub use read::{Checked, CheckedContent, check, check_content, entries};
 pub use source::Measured;
-pub use write::{estimated_byte_len, write};
+pub use write::{append_entry, estimated_byte_len, write};
 
 /// The document version that is written.
 pub const VERSION: u64 = 2;

@@ -12,6 +12,7 @@ use serde::de::Error as _;
 use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
+use super::compact;
 use super::read::Element;
 use super::source::Source;
 
@@ -29,6 +30,8 @@ struct Buffer<'a> {
     bytes: Vec<u8>,
     /// How many of `bytes` have been consumed.
     start: usize,
+    /// The value of the last entry in the compact form.
+    decoded_value: Vec<u8>,
     /// An error of the source, which is due after `bytes`.
     failure: Option<io::Error>,
     /// The position as the stream parser counts it: without the entries that were taken.
@@ -59,6 +62,7 @@ impl<'a> Lookahead<'a> {
             source: Source::new(source),
             bytes: Vec::new(),
             start: 0,
+            decoded_value: Vec::new(),
             failure: None,
             parsed: begin,
             gap: Gap { parsed: begin, actual: begin },
@@ -85,7 +89,10 @@ impl<'a> Lookahead<'a> {
         loop {
             let rest = &buffer.bytes[buffer.start..];
             let next = match version {
-                Some(2) => next_entry(rest, Element::V2),
+                Some(2) => match compact::next_entry(rest, &mut buffer.decoded_value) {
+                    Some((entry, len)) => Next::Entry { element: Element::Decoded(entry), len },
+                    None => next_entry(rest, Element::V2),
+                },
                 _ => next_entry(rest, |raw: &RawValue| Element::Json(raw.get())),
             };
             match next {
@@ -93,7 +100,11 @@ impl<'a> Lookahead<'a> {
                     if !each(&element) {
                         return false;
                     }
-                    let actual = buffer.gap.locate(buffer.parsed).after(&rest[..len]);
+                    let before = buffer.gap.locate(buffer.parsed);
+                    let actual = match element {
+                        Element::Decoded(_) => before.along_line(len),
+                        Element::Json(_) | Element::V2(_) => before.after(&rest[..len]),
+                    };
                     buffer.gap = Gap { parsed: buffer.parsed, actual };
                     buffer.start += len;
                     buffer.source.renew_budget();
@@ -155,9 +166,13 @@ impl Buffer<'_> {
 }
 
 impl Position {
+    fn along_line(self, len: usize) -> Self {
+        Self { column: self.column + len, ..self }
+    }
+
     fn after(self, bytes: &[u8]) -> Self {
         if !bytes.contains(&b'\n') {
-            return Self { column: self.column + bytes.len(), ..self };
+            return self.along_line(bytes.len());
         }
         let mut lines = bytes.rsplit(|byte| *byte == b'\n');
         let column = lines.next().map_or(0, <[u8]>::len);
@@ -210,11 +225,17 @@ mod tests {
     use super::*;
     use crate::{DumpError, check, entries};
 
+    /// Every other key needs an escape, and so is not in the compact form.
+    fn key_at(at: usize) -> String {
+        format!("é{}}}{at}", "\"".repeat((at + 1) % 2))
+    }
+
     /// A document with values of these lengths in base64, and `space` between its tokens.
     fn document(lens: &[usize], space: &str) -> String {
         let entry = |(at, len): (usize, &usize)| {
             let value = "QUFB".repeat(len / 4);
-            format!(r#"{{"key":"é\"}}{at}",{space}"value_base64":"{value}","version":1}}"#)
+            let key = key_at(at).replace('"', "\\\"");
+            format!(r#"{{"key":"{key}",{space}"value_base64":"{value}","expires_at_ms":null,"version":1}}"#)
         };
         let list = lens.iter().enumerate().map(entry).collect::<Vec<_>>().join(&format!("{space},{space}"));
         format!(
@@ -228,7 +249,7 @@ mod tests {
         for space in ["", "\r\n\t "] {
             let mut found = Vec::new();
             let is_complete = entries(document(&lens, space).as_bytes(), 2, |entry| {
-                assert_eq!(*entry.key, *format!("é\"}}{}", found.len()).as_bytes());
+                assert_eq!(*entry.key, *key_at(found.len()).as_bytes());
                 found.push(entry.value.len() / 3 * 4);
                 true
             });

@@ -150,6 +150,8 @@ pub(super) enum Element<'a> {
     Json(&'a str),
     /// Parsed while its end was searched, which saves a second scan of the value.
     V2(EntryV2<'a>),
+    /// An entry of version 2 that was in the [compact](super::compact) form.
+    Decoded(Entry<'a>),
 }
 
 /// Receives each entry while it is parsed, and the version of the document if that came before the entries.
@@ -374,7 +376,11 @@ pub(super) struct EntryV2<'a> {
     version: u64,
 }
 
-fn entry<'a>(element: &Element<'a>, document_version: u64, position: u64) -> Result<Entry<'a>, DumpError> {
+pub(super) fn entry<'a>(
+    element: &Element<'a>,
+    document_version: u64,
+    position: u64,
+) -> Result<Entry<'a>, DumpError> {
     let malformed = |error| DumpError::Entry { position, error };
     let entry = if let (Element::Json(json), 1) = (element, document_version) {
         let EntryV1 { key, value, expires_at_ms } = serde_json::from_str(json).map_err(malformed)?;
@@ -383,6 +389,7 @@ fn entry<'a>(element: &Element<'a>, document_version: u64, position: u64) -> Res
         let EntryV2 { key, key_base64, value_base64, expires_at_ms, version } = match element {
             Element::Json(json) => serde_json::from_str(json).map_err(malformed)?,
             Element::V2(parsed) => parsed.clone(),
+            Element::Decoded(entry) => return check_size(entry.clone(), position),
         };
         let invalid = |problem| malformed(serde_json::Error::custom(problem));
         let key = match (key, key_base64) {

@@ -28,6 +28,12 @@ impl<R> Measured<R> {
         Self { inner, hash: Context::new(&SHA256), byte_len: 0 }
     }
 
+    /// Counts and hashes bytes that the caller has read itself.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.hash.update(bytes);
+        self.byte_len += bytes.len() as u64;
+    }
+
     /// The number of bytes that were read, and their SHA-256 in lower-case hexadecimal.
     #[must_use]
     pub fn finish(self) -> (u64, String) {
@@ -38,8 +44,7 @@ impl<R> Measured<R> {
 impl<R: Read> Read for Measured<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.hash.update(&buffer[..count]);
-        self.byte_len += count as u64;
+        self.add(&buffer[..count]);
         Ok(count)
     }
 }

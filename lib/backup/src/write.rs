@@ -98,6 +98,12 @@ pub fn write<'a>(
     })
 }
 
+/// Appends one entry as a JSON object, for a caller that writes the rest of a document itself.
+pub fn append_entry(entry: &Entry<'_>, document: &mut Vec<u8>) {
+    let mut scratch = vec![0; entry.key.len().max(entry.value.len()).min(BASE64_PIECE_BYTES).div_ceil(3) * 4];
+    write_entry(entry, &mut scratch, document).expect("writing into memory succeeds");
+}
+
 /// Does not use serde for the whole entry: it would search the base64 text for characters to escape.
 fn write_entry(entry: &Entry<'_>, scratch: &mut [u8], sink: &mut impl Write) -> io::Result<()> {
     if let Ok(key) = str::from_utf8(&entry.key) {
