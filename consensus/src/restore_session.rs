@@ -16,12 +16,20 @@ use vaylix_engine::op::import::ImportedLeases;
 use crate::BoxFuture;
 use crate::answer::{Committed, Pending};
 use crate::error::ProposeError;
+use crate::limits::{PARALLEL_APPEND_BYTES_MAX, RESTORE_PART_BYTES_MAX};
 use crate::proposal::{Author, Change};
 use crate::queue::{NODE_ITSELF, Queue};
 use crate::send_window::SendWindow;
 
 /// Faster commits count as this long. A few parts then queue, and processors work while disks sync.
 const PART_TIME_MIN: Duration = Duration::from_millis(30);
+
+/// Parts are larger while they commit within this time, which halves the syncs. On a slow disk or link they would delay
+/// other writes for longer.
+const LARGE_PART_TIME_MAX: Duration = Duration::from_millis(60);
+
+/// The peers still get such a part while the leader writes it. The rest is for the head of the log entry.
+const LARGE_PART_BYTES_MAX: usize = PARALLEL_APPEND_BYTES_MAX - 4096;
 
 /// A restore that is being prepared. No key changes before it is committed, and no other restore can be prepared
 /// meanwhile. Dropping it discards it.
@@ -35,6 +43,8 @@ pub struct RestoreSession {
     /// Oldest first.
     in_flight: VecDeque<SentPart>,
     window: SendWindow,
+    /// How long the latest part took to commit.
+    part_time: Duration,
     leases: Option<Arc<ImportedLeases>>,
     _guard: OwnedMutexGuard<()>,
 }
@@ -68,14 +78,20 @@ impl RestoreSession {
             remaining: u32::try_from(remaining).unwrap_or(u32::MAX),
             in_flight: VecDeque::new(),
             window: SendWindow::default(),
+            part_time: Duration::MAX,
             leases: None,
             _guard: guard,
         }
     }
 
+    /// The estimated bytes that the entries of the next part should have at most.
+    #[must_use]
+    pub fn part_bytes_max(&self) -> usize {
+        if self.part_time <= LARGE_PART_TIME_MAX { LARGE_PART_BYTES_MAX } else { RESTORE_PART_BYTES_MAX }
+    }
+
     /// Proposes the next entries, and returns when there is room for more. Pass about
-    /// [`RESTORE_PART_BYTES_MAX`](crate::limits::RESTORE_PART_BYTES_MAX) per call, and call [`flush`](Self::flush)
-    /// after the last.
+    /// [`part_bytes_max`](Self::part_bytes_max) per call, and call [`flush`](Self::flush) after the last.
     ///
     /// # Errors
     /// [`ProposeError`], of these entries or of earlier ones; the restore cannot be committed then.
@@ -122,7 +138,10 @@ impl RestoreSession {
             return Ok(());
         };
         match answer.await {
-            Ok(_) => self.window.record(sent_at.elapsed().max(PART_TIME_MIN)),
+            Ok(_) => {
+                self.part_time = sent_at.elapsed();
+                self.window.record(self.part_time.max(PART_TIME_MIN));
+            }
             // Access rules changed in the same log entry. A part changes no key, so it needs no new authorization.
             // The state refuses the parts that follow it, so they are sent again too.
             Err(ProposeError::Stale) => {

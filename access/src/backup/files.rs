@@ -8,23 +8,20 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::mpsc;
-use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
-use vaylix_engine::dump::prefixes::Quota;
-use vaylix_engine::dump::{Purpose, Summary, is_live};
+use vaylix_engine::dump::{Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
+use super::operations::RestoreMode;
 use super::{Backups, Scope, document_error, imported_leases};
-use crate::configuration::pauses::EndingPauses;
-use crate::configuration::quotas::RestoredSizes;
 use crate::core::execute::proposal_error;
 use crate::core::limits::concurrency_limit::CancelOnDrop;
 use crate::core::limits::memory;
@@ -144,85 +141,19 @@ impl Backups {
     ) -> Result<Reply, CallError> {
         let backup = self.open_checked(path, Purpose::Restore).await?;
         memory::check_restore(&self.gateway, backup.checked().summary.byte_len).await?;
-        self.check_quotas_for_restore(path, &backup, &[]).await?;
-        self.restore_checked(authorized, path, backup).await
+        let is_check = !matches!(authorized.command, Command::Restore(_));
+        let mode = if is_check { RestoreMode::Check } else { RestoreMode::Execute };
+        let forecast = self.survey(path, &backup, &[], mode).await?;
+        self.restore_checked(authorized, path, backup, forecast.map(|forecast| forecast.live_count)).await
     }
 
-    /// Refuses a backup whose entries exceed a quota. `restored` are the quotas that the restore sets.
-    pub(super) async fn check_quotas_for_restore(
-        &self,
-        path: &Text,
-        backup: &CheckedBackup,
-        restored: &[Quota],
-    ) -> Result<(), CallError> {
-        let sizes = RestoredSizes::new(&self.gateway.root().await?, restored, self.gateway.now_ms());
-        let Some(mut sizes) = sizes else { return Ok(()) };
-        let backup = backup.clone();
-        let add_up = self.with_file(path, FileWork::RestoreCheck, move |_, _, should_continue| {
-            backup.entries(should_continue, |entry| {
-                sizes.add(&entry);
-                true
-            })?;
-            Ok(sizes.check())
-        });
-        Ok(add_up.await??)
-    }
-
-    /// Counts the present keys that a backup lacks, or has only as expired ones.
-    pub(super) async fn count_keys_not_in(
-        &self,
-        path: &Text,
-        backup: &CheckedBackup,
-    ) -> Result<u64, CallError> {
-        let root = self.gateway.root().await?;
-        let now_ms = root.now(self.gateway.now_ms());
-        let backup = backup.clone();
-        let count = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
-            let present = root.under("", None).filter(|entry| entry.is_live(now_ms)).count() as u64;
-            let mut kept = 0;
-            if present > 0 {
-                backup.entries(should_continue, |entry| {
-                    let stays =
-                        is_live(entry.expires_at_ms, now_ms) && root.get(&entry.key, now_ms).is_some();
-                    kept += u64::from(stays);
-                    true
-                })?;
-            }
-            Ok(present.saturating_sub(kept))
-        };
-        self.with_file(path, FileWork::RestoreCheck, count).await
-    }
-
-    /// The warning that the restore ends the pauses of flags, if it does.
-    pub(super) async fn warn_of_pauses(
-        &self,
-        path: &Text,
-        backup: &CheckedBackup,
-    ) -> Result<Option<String>, CallError> {
-        let root = self.gateway.root().await?;
-        let now_ms = root.now(self.gateway.now_ms());
-        let backup = backup.clone();
-        let compare = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
-            let mut pauses = EndingPauses::of(&root, now_ms);
-            if !pauses.is_empty() {
-                backup.entries(should_continue, |entry| {
-                    if is_live(entry.expires_at_ms, now_ms) {
-                        pauses.restore(&entry.key, &entry.value);
-                    }
-                    true
-                })?;
-            }
-            Ok(pauses.warning())
-        };
-        self.with_file(path, FileWork::RestoreCheck, compare).await
-    }
-
-    /// Restores a backup that fits in memory and in the quotas.
+    /// Restores a backup that fits in memory and in the quotas. A dry run passes the count that it reports.
     pub(super) async fn restore_checked(
         &self,
         mut authorized: AuthorizedCommand,
         path: &Text,
         backup: CheckedBackup,
+        dry_run_count: Option<u64>,
     ) -> Result<Reply, CallError> {
         let checked = backup.checked();
         let importer = authorized.identity.as_ref().ok_or_else(errors::login_required)?.user();
@@ -240,8 +171,8 @@ impl Backups {
             _ => Ok(()),
         };
         check_owners(&*self.gateway.policy()?)?;
-        if !matches!(authorized.command, Command::Restore(_)) {
-            return Ok(Reply::Count(checked.live_count));
+        if let Some(count) = dry_run_count {
+            return Ok(Reply::Count(count));
         }
         self.raise_revision(&mut authorized, &checked.summary).await?;
         let mut restore = self.gateway.node.begin_restore(checked.summary.entry_count).await;
@@ -266,8 +197,10 @@ impl Backups {
         backup: CheckedBackup,
     ) -> Result<(), ErrorReply> {
         let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
+        let part_bytes_max = Arc::new(AtomicUsize::new(restore.part_bytes_max()));
+        let mut chunker =
+            EntryChunker { parts, part: Vec::new(), bytes: 0, bytes_max: Arc::clone(&part_bytes_max) };
         let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
-            let mut chunker = EntryChunker { parts, part: Vec::new(), bytes: 0 };
             let is_complete = backup.entries(should_continue, |entry| chunker.add(entry))?;
             if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
         });
@@ -278,6 +211,7 @@ impl Backups {
                     received.close();
                     return Err(error);
                 }
+                part_bytes_max.store(restore.part_bytes_max(), Ordering::Relaxed);
             }
             restore.flush().await
         };
@@ -309,7 +243,7 @@ impl Backups {
         self.with_file(path, kind, move |dir, path, should_continue| {
             let backup = dir.open(path)?;
             let has_manifest = backup.has_manifest();
-            let backup = backup.check(now_ms, should_continue)?;
+            let backup = backup.check(purpose, now_ms, should_continue)?;
             if purpose == Purpose::Verify && !has_manifest {
                 return Err(BackupError::missing());
             }
@@ -335,8 +269,10 @@ impl Backups {
         let dir = self.dir.clone();
         let name = path.clone();
         let stop = cancel_on_drop.flag();
+        let progress = Arc::clone(&self.progress);
         let job = move |throttle: &Throttle| {
             let should_continue = || {
+                progress.fetch_add(1, Ordering::Relaxed);
                 throttle.pause_if_busy(throttling);
                 !stop.load(Ordering::Relaxed)
             };
@@ -362,13 +298,15 @@ struct EntryChunker {
     parts: mpsc::Sender<Vec<RestoreEntry<'static>>>,
     part: Vec<RestoreEntry<'static>>,
     bytes: usize,
+    /// Follows the speed of the log.
+    bytes_max: Arc<AtomicUsize>,
 }
 
 impl EntryChunker {
     /// False if the receiver is gone.
     fn add(&mut self, entry: RestoreEntry<'static>) -> bool {
         let bytes = entry.size_estimate_bytes();
-        if self.bytes + bytes > RESTORE_PART_BYTES_MAX && !self.part.is_empty() {
+        if self.bytes + bytes > self.bytes_max.load(Ordering::Relaxed) && !self.part.is_empty() {
             self.bytes = 0;
             if self.parts.blocking_send(std::mem::take(&mut self.part)).is_err() {
                 return false;

@@ -7,10 +7,11 @@ mod files;
 mod imported_leases;
 pub(crate) mod operations;
 pub(crate) mod save;
+mod survey;
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use vaylix_consensus::{Payload, ReadError, SnapshotError, View};
 use vaylix_engine::FeatureLevel;
@@ -76,15 +77,25 @@ pub struct Backups {
     pub(crate) last_backup_ms: Arc<AtomicU64>,
     documents: ConcurrencyLimit,
     files: ConcurrencyLimit,
+    /// See [`Self::progress`].
+    progress: Arc<AtomicU64>,
 }
 
 impl Backups {
     pub(crate) fn open(gateway: Gateway, dir: BackupDir) -> Self {
         let documents = ConcurrencyLimit::shared(DOCUMENTS_AT_ONCE_MAX, 1);
         let files = ConcurrencyLimit::shared(BACKUP_FILES_AT_ONCE_MAX, 1);
-        let backups = Self { gateway, dir, last_backup_ms: Arc::default(), documents, files };
+        let backups =
+            Self { gateway, dir, last_backup_ms: Arc::default(), documents, files, progress: Arc::default() };
         backups.find_last_backup();
         backups
+    }
+
+    /// A number that grows with each piece of a backup file that is read or written. It covers all files, because
+    /// a request may be waiting for the turn that another one holds.
+    #[must_use]
+    pub fn progress(&self) -> u64 {
+        self.progress.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn snapshot(&self) -> Result<Reply, ErrorReply> {

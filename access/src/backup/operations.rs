@@ -176,6 +176,7 @@ impl Backups {
         mode: RestoreMode,
         scope: Scope,
     ) -> Result<Restored, CallError> {
+        let is_check = mode != RestoreMode::Execute;
         let with_users = scope == Scope::Users;
         let operation = Operation::new(OperationKind::RestoreWithUsers);
         match scope {
@@ -195,13 +196,7 @@ impl Backups {
             (Some(_), Scope::Prefixes | Scope::Users) => &summary.quotas[..],
             (None, _) | (_, Scope::Keys) => &[],
         };
-        self.check_quotas_for_restore(path, &backup, quotas).await?;
-        let deleted_key_count = match mode {
-            RestoreMode::CheckAndCount => Some(self.count_keys_not_in(path, &backup).await?),
-            RestoreMode::Check | RestoreMode::Execute => None,
-        };
-        let is_check = mode != RestoreMode::Execute;
-        let pause_warning = if is_check { self.warn_of_pauses(path, &backup).await? } else { None };
+        let forecast = self.survey(path, &backup, quotas, mode).await?;
         // The prefixes come before the keys, so that no secret is shown in between.
         let mut prefixes = match (summary.prefixes.as_deref(), scope) {
             (Some(saved), Scope::Prefixes | Scope::Users) => {
@@ -213,9 +208,10 @@ impl Backups {
             }
         };
         // First, because a response has room for only some of the warnings.
-        prefixes.warnings.splice(..0, pause_warning);
+        prefixes.warnings.splice(..0, forecast.as_ref().and_then(|forecast| forecast.pause_warning.clone()));
         let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
-        let reply = match self.restore_checked(authorized, path, backup).await {
+        let dry_run_count = forecast.as_ref().map(|forecast| forecast.live_count);
+        let reply = match self.restore_checked(authorized, path, backup, dry_run_count).await {
             Err(failure) if has_changed_prefixes => return Err(errors::after_prefixes(failure.reply).into()),
             result => result?,
         };
@@ -226,6 +222,7 @@ impl Backups {
             });
             changes = Some(restored.await.map_err(errors::after_keys)?);
         }
+        let deleted_key_count = forecast.and_then(|forecast| forecast.deleted_key_count);
         Ok(Restored { reply, summary, changes, prefixes, deleted_key_count })
     }
 

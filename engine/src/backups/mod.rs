@@ -23,6 +23,7 @@
 //! A lock per directory serializes steps 2 to 4 and the opening of a pair, so that no reader gets half a pair.
 
 mod checked;
+mod chunks;
 mod cleanup;
 mod error;
 mod last;
@@ -39,6 +40,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::ScopedJoinHandle;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
@@ -182,7 +184,7 @@ impl BackupDir {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
         let check = upload::fill_checked(&mut writer, chunks.into_iter(), now_ms, should_continue)?;
-        let checked = self.0.last_check.remember(check).found.clone();
+        let checked = check.found.clone();
         if checked.summary.access.is_some() && !accepts_access {
             return Err(BackupError::HasAccess);
         }
@@ -190,7 +192,8 @@ impl BackupDir {
             return Err(BackupError::Stopped);
         }
         let _guard = self.0.lock_directory(&location.directory);
-        writer.publish(&checked.summary)?;
+        let stamp = writer.publish(&checked.summary)?;
+        self.0.last_check.remember(Arc::new(check), stamp);
         Ok(checked)
     }
 
@@ -331,4 +334,8 @@ pub type ContinueCheck<'a> = &'a dyn Fn() -> bool;
 /// Fails once the operation is to stop.
 fn check_cancelled(should_continue: ContinueCheck<'_>) -> io::Result<()> {
     if should_continue() { Ok(()) } else { Err(io::Error::other("stopped")) }
+}
+
+fn join<T>(thread: ScopedJoinHandle<'_, T>) -> io::Result<T> {
+    thread.join().map_err(|_panic| io::Error::other("a thread of the backup panicked"))
 }

@@ -2,8 +2,9 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 
+use bytes::Bytes;
 use rustix::fs::FileType;
 
 use super::checked::LastCheck;
@@ -13,6 +14,28 @@ use crate::dump::Manifest;
 
 /// The maximum number of bytes read from a manifest: many times the size of one.
 const MANIFEST_BYTES_MAX: u64 = 64 << 10;
+
+/// Bytes of a document that are read at once.
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+
+/// What the file system changes with the content of a file. Unlike the time of modification, the time of change cannot
+/// be set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileStamp {
+    device: u64,
+    inode: u64,
+    pub(super) len: u64,
+    /// Seconds and nanoseconds.
+    changed_at: (i64, i64),
+}
+
+impl FileStamp {
+    pub(super) fn of(file: &File) -> io::Result<Self> {
+        let found = file.metadata()?;
+        let changed_at = (found.ctime(), found.ctime_nsec());
+        Ok(Self { device: found.dev(), inode: found.ino(), len: found.len(), changed_at })
+    }
+}
 
 /// A document and its manifest, both open, so they stay together when their files are renamed or replaced.
 pub struct BackupReader {
@@ -57,6 +80,21 @@ impl BackupReader {
     /// The bytes of the document, from its start.
     pub fn content<'a>(&'a self, should_continue: ContinueCheck<'a>) -> impl Read + 'a {
         PositionedReader { file: &self.document, offset: 0, should_continue }
+    }
+
+    /// The bytes of the document, in chunks that threads can share.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = io::Result<Bytes>> {
+        let mut content = self.content(&|| true);
+        let mut next = move || {
+            let mut chunk = vec![0; CHUNK_BYTES];
+            let count = content.read(&mut chunk)?;
+            Ok((count > 0).then(|| Bytes::from(chunk).slice(..count)))
+        };
+        std::iter::from_fn(move || next().transpose())
+    }
+
+    pub(super) fn stamp(&self) -> io::Result<FileStamp> {
+        FileStamp::of(&self.document)
     }
 
     /// Whether there is a manifest.

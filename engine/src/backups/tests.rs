@@ -46,7 +46,7 @@ fn write(dir: &BackupDir, path: &str, word: &str) -> Result<Summary, BackupError
 fn read(dir: &BackupDir, path: &str) -> Result<String, BackupError> {
     let pair = dir.open(path)?;
     assert!(pair.has_manifest(), "{path} has no manifest");
-    let checked = pair.check(NOW_MS, CONTINUE)?;
+    let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE)?;
     let mut keys = Vec::new();
     assert!(checked.entries(CONTINUE, |entry| {
         keys.push(entry.key.to_string());
@@ -279,7 +279,7 @@ fn a_directory_that_is_swapped_for_a_link_leads_nowhere() {
                 Err(error) => panic!("{error}"),
             }
             if let Ok(pair) = dir.open("sub/x.json") {
-                let checked = pair.check(NOW_MS, CONTINUE).unwrap();
+                let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
                 let is_complete = checked.entries(CONTINUE, |entry| {
                     assert_eq!(entry.key, "inside".into());
                     true
@@ -320,13 +320,13 @@ fn a_document_that_changes_after_its_check_is_detected() {
     let dir = open(parent.path());
     write(&dir, "x.json", "one").unwrap();
     let pair = dir.open("x.json").unwrap();
-    let checked = pair.check(NOW_MS, CONTINUE).unwrap();
+    let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
     // Replaced by name: the one that was opened is still the one that was checked.
     write(&dir, "x.json", "two").unwrap();
     assert!(checked.entries(CONTINUE, |entry| entry.key == "one".into()).unwrap());
 
     let pair = dir.open("x.json").unwrap();
-    let checked = pair.check(NOW_MS, CONTINUE).unwrap();
+    let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
     let path = parent.path().join("x.json");
     let original = fs::read_to_string(&path).unwrap();
     for changed in [
@@ -354,11 +354,65 @@ fn a_check_is_repeated_when_the_bytes_have_changed_or_an_entry_has_expired() {
         {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":30},
         {"key":"b","value_base64":"Yg==","version":1,"expires_at_ms":20}]}"#;
     dir.receive("x.json", [document.as_bytes().to_vec()], false, 10, CONTINUE, || true).unwrap();
-    let check = |now_ms| dir.open("x.json").unwrap().check(now_ms, CONTINUE);
+    let check = |now_ms| dir.open("x.json").unwrap().check(Purpose::Verify, now_ms, CONTINUE);
     assert_eq!(check(19).unwrap().checked().live_count_holds_ms, 10..20, "the check of the upload is used");
     assert_eq!([20, 30, 19].map(|now_ms| check(now_ms).unwrap().checked().live_count), [1, 0, 2]);
     fs::write(parent.path().join("x.json"), document.replace("Yg==", "Yw==")).unwrap();
     assert!(matches!(check(19), Err(BackupError::Manifest(_))));
+}
+
+#[test]
+fn a_restore_does_not_read_an_upload_again_to_check_it_unless_the_file_has_changed() {
+    let parent = scratch();
+    let dir = open(parent.path());
+    let document = r#"{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[
+        {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":20}]}"#;
+    dir.receive("x.json", [document.as_bytes().to_vec()], false, 10, CONTINUE, || true).unwrap();
+    let check = |purpose, should_continue| dir.open("x.json").unwrap().check(purpose, 30, should_continue);
+    // Any read fails.
+    let without_reading = |purpose| check(purpose, &|| false);
+    let backup = without_reading(Purpose::Restore).unwrap();
+    assert!(matches!(without_reading(Purpose::Verify), Err(BackupError::Stopped)));
+
+    let path = parent.path().join("x.json");
+    let damaged = document.replace("YQ==", "Yg==");
+    check(Purpose::Restore, CONTINUE).unwrap();
+    fs::write(path.with_extension("new"), &damaged).unwrap();
+    fs::rename(&path, path.with_extension("old")).unwrap();
+    fs::rename(path.with_extension("new"), &path).unwrap();
+    assert!(matches!(check(Purpose::Restore, CONTINUE), Err(BackupError::Manifest(_))));
+
+    // Whatever the stamp says, a failed reading is followed by a whole check.
+    fs::write(&path, document).unwrap();
+    check(Purpose::Verify, CONTINUE).unwrap();
+    without_reading(Purpose::Restore).unwrap();
+    fs::write(path.with_extension("old"), &damaged).unwrap();
+    assert!(matches!(backup.entries(CONTINUE, |_| true), Err(BackupError::Changed)));
+    assert!(matches!(without_reading(Purpose::Restore), Err(BackupError::Stopped)));
+}
+
+#[test]
+fn a_failed_sync_in_the_middle_of_a_document_fails_the_backup() {
+    #[derive(Default)]
+    struct FirstSyncFails(AtomicBool);
+    impl Probe for FirstSyncFails {
+        fn before(&self, operation: Operation, _: &Path) -> io::Result<()> {
+            let fails = operation == Operation::Sync && !self.0.swap(true, Ordering::Relaxed);
+            if fails { Err(Errno::IO.into()) } else { Ok(()) }
+        }
+
+        fn after(&self, _: Operation, _: &Path) {}
+    }
+    // The failed sync is the last one before the end, or more are requested.
+    for bytes in [2 << 20, 4 << 20] {
+        let parent = scratch();
+        let dir = open_with_probe(parent.path(), Arc::<FirstSyncFails>::default());
+        let error = dir.write("x.json", &view("word", bytes), None, NOW_MS, CONTINUE).unwrap_err();
+        assert!(
+            matches!(error, BackupError::Io(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()))
+        );
+        assert!(names(parent.path()).is_empty());
+    }
 }
 
 #[test]
@@ -402,7 +456,7 @@ fn a_backup_whose_caller_is_gone_is_cancelled() {
     assert_eq!(names(parent.path()), ["x.json", "x.json.manifest.json"]);
     assert_eq!(read(&dir, "x.json").unwrap(), "old");
     let pair = dir.open("x.json").unwrap();
-    assert!(matches!(pair.check(NOW_MS, &|| false), Err(BackupError::Stopped)));
+    assert!(matches!(pair.check(Purpose::Verify, NOW_MS, &|| false), Err(BackupError::Stopped)));
 }
 
 #[test]
@@ -439,7 +493,8 @@ fn a_wrong_manifest_is_an_error_and_a_missing_one_is_not() {
     let original = fs::read_to_string(&manifest).unwrap();
     let message = |content: &str, purpose| {
         fs::write(&manifest, content).unwrap();
-        let error = dir.open("x.json").unwrap().check(NOW_MS, CONTINUE).map(drop).unwrap_err();
+        let error =
+            dir.open("x.json").unwrap().check(Purpose::Verify, NOW_MS, CONTINUE).map(drop).unwrap_err();
         assert_eq!(error.code(purpose), Code::BackupVerificationFailure);
         error.message(purpose)
     };
@@ -452,11 +507,11 @@ fn a_wrong_manifest_is_an_error_and_a_missing_one_is_not() {
     message("{}", Purpose::Verify);
     message(&"x".repeat(200_000), Purpose::Verify);
     fs::write(&manifest, [0xff]).unwrap();
-    assert!(dir.open("x.json").unwrap().check(NOW_MS, CONTINUE).is_err());
+    assert!(dir.open("x.json").unwrap().check(Purpose::Verify, NOW_MS, CONTINUE).is_err());
     fs::remove_file(&manifest).unwrap();
     let pair = dir.open("x.json").unwrap();
     assert!(!pair.has_manifest());
-    pair.check(NOW_MS, CONTINUE).unwrap();
+    pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
 }
 
 #[test]

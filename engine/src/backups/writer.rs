@@ -2,20 +2,23 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::Path;
+use std::sync::mpsc::{self, SyncSender};
+use std::thread;
 
 use rustix::io::Errno;
 
 use super::cleanup::Prepared;
 use super::path::BackupPath;
+use super::reader::FileStamp;
 use super::room::{LogDisk, WRITE_BYTES_MAX};
-use super::{BackupError, ContinueCheck, OptionalProbe, check_cancelled};
+use super::{BackupError, ContinueCheck, OptionalProbe, check_cancelled, join};
 use crate::disk::Operation;
 use crate::dump::{Manifest, Summary};
 use crate::keyring::random;
 
 /// The document is synced each time this many bytes have been written: a large backup must not pile up in the page
-/// cache, nor delay the syncs of the log.
+/// cache, nor delay the syncs of the log. Another thread syncs, while at most as many bytes are written again.
 const SYNC_EVERY_BYTES: usize = 2 << 20;
 
 /// The maximum length of a file name, in bytes.
@@ -61,20 +64,37 @@ impl<'a> BackupWriter<'a> {
         write: impl FnOnce(&mut Sink<'_>) -> io::Result<T>,
     ) -> Result<T, BackupError> {
         let path = self.location.directory.display_path(&self.prepared.document());
-        let mut sink = Sink {
-            file: &self.document,
-            path,
-            probe: self.probe,
-            log_disk: self.log_disk,
-            since_sync_bytes: 0,
-            should_continue,
-        };
-        let written = write(&mut sink).and_then(|result| sink.sync().map(|()| result));
+        let (file, probe) = (&self.document, self.probe);
+        let sync = || probe.run(Operation::Sync, &path, || file.sync_all());
+        let written = thread::scope(|scope| {
+            let (sync_requests, received) = mpsc::sync_channel(0);
+            let sync_on_request = || received.into_iter().try_for_each(|()| sync());
+            let syncing = thread::Builder::new().spawn_scoped(scope, sync_on_request)?;
+
+            let log_disk = self.log_disk;
+            let mut sink = Sink {
+                file,
+                path: &path,
+                probe,
+                log_disk,
+                sync_requests,
+                since_sync_bytes: 0,
+                should_continue,
+            };
+            let written = write(&mut sink);
+            // This closes the channel.
+            drop(sink);
+
+            // A failed sync also fails the next write, so its error comes first.
+            join(syncing)??;
+            written.and_then(|result| sync().map(|()| result))
+        });
         written.map_err(|error| if should_continue() { error.into() } else { BackupError::Stopped })
     }
 
     /// Writes the manifest and gives both files their final names, durably. The caller holds the lock of the directory.
-    pub(super) fn publish(mut self, summary: &Summary) -> io::Result<()> {
+    /// Returns the stamp of the document.
+    pub(super) fn publish(mut self, summary: &Summary) -> io::Result<FileStamp> {
         let Self { location, probe, .. } = self;
         let directory = &location.directory;
         // A prepared manifest without a prepared document means that the document has its final name. So the temporary
@@ -90,7 +110,8 @@ impl<'a> BackupWriter<'a> {
         self.is_published = true;
         directory.sync(probe)?;
         directory.rename(&name, &location.manifest(), probe)?;
-        directory.sync(probe)
+        directory.sync(probe)?;
+        FileStamp::of(&self.document)
     }
 }
 
@@ -113,18 +134,13 @@ impl Drop for BackupWriter<'_> {
 /// has no room.
 pub(super) struct Sink<'a> {
     file: &'a File,
-    path: PathBuf,
+    path: &'a Path,
     probe: &'a OptionalProbe,
     log_disk: LogDisk,
+    /// Sending waits for the end of the previous sync.
+    sync_requests: SyncSender<()>,
     since_sync_bytes: usize,
     should_continue: ContinueCheck<'a>,
-}
-
-impl Sink<'_> {
-    fn sync(&mut self) -> io::Result<()> {
-        self.since_sync_bytes = 0;
-        self.probe.run(Operation::Sync, &self.path, || self.file.sync_all())
-    }
 }
 
 impl Write for Sink<'_> {
@@ -132,10 +148,11 @@ impl Write for Sink<'_> {
         check_cancelled(self.should_continue)?;
         let bytes = &bytes[..bytes.len().min(WRITE_BYTES_MAX)];
         self.log_disk.check_room(self.file, bytes.len())?;
-        self.probe.run(Operation::Write, &self.path, || self.file.write_all(bytes))?;
+        self.probe.run(Operation::Write, self.path, || self.file.write_all(bytes))?;
         self.since_sync_bytes += bytes.len();
         if self.since_sync_bytes >= SYNC_EVERY_BYTES {
-            self.sync()?;
+            self.since_sync_bytes = 0;
+            self.sync_requests.send(()).map_err(|_ended| io::Error::other("a sync has failed"))?;
         }
         Ok(bytes.len())
     }
