@@ -76,7 +76,7 @@ impl OpContext<'_> {
         taken.map_or(Ok(()), |lease| Err(ApplyError::LeaseExists { lease }))
     }
 
-    /// Runs after all keys were replaced. That is published as a whole, so these keys need no changes of their own.
+    /// Runs after all keys were replaced. The staged tables are published as a whole, so these keys go there.
     pub(super) fn import_leases(&mut self, imported: &ImportedLeases) {
         for ImportedLease { id, ttl_ms, owner } in &imported.leases {
             self.grant_etcd_lease(Some(*id), owner, *ttl_ms);
@@ -95,7 +95,8 @@ impl OpContext<'_> {
                 modified: revision,
             };
             let entry = Entry::new(key, held.value(), attributes);
-            self.view.keys.put(entry);
+            self.view.keys.put(entry.clone());
+            self.shared.index.stage(vec![entry], 0);
             self.view.revision = revision;
         }
     }

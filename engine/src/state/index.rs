@@ -6,13 +6,16 @@
 //!
 //! All changes of one operation become visible at once: their shards are locked together, always in ascending order, by
 //! the writer and by readers of several keys alike.
+//!
+//! A staged restore has tables of its own, which grow with its parts. Its commit only swaps them in.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::iter::successors;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as Slot;
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use super::entry::Entry;
 use super::keyspace::Keyspace;
@@ -32,6 +35,8 @@ pub(super) type Group<T> = arrayvec::ArrayVec<T, PREFETCH_KEYS_MAX>;
 pub(super) struct Index {
     hasher: RandomState,
     shards: Box<[Shard]>,
+    /// The entries of the staged restore, by shard. Only the writer uses them.
+    staged: Mutex<Option<Vec<Table>>>,
 }
 
 /// One shard, on a cache line of its own.
@@ -47,6 +52,10 @@ struct Table {
     base_revision: u64,
 }
 
+/// A table of a staged restore grows by this factor, in steps that end at its expected size. So few entries are moved,
+/// none of them late, and a wrong expectation wastes little memory.
+const STAGED_GROWTH_FACTOR: usize = 8;
+
 /// The writer itself frees at most this many entries at once.
 const FREED_AT_ONCE_MAX: usize = 10_000;
 
@@ -56,6 +65,8 @@ pub(super) struct Changes {
     each: Vec<Change>,
     /// The keys as they were, when every key may have changed.
     replaced: Option<Keyspace>,
+    /// Whether the keys that replace them are those of the staged restore.
+    is_staged: bool,
 }
 
 /// The change of one key.
@@ -89,6 +100,11 @@ impl Changes {
         self.replaced.get_or_insert(replaced);
     }
 
+    /// The keys that have replaced all others are those of the staged tables.
+    pub(super) fn mark_as_staged(&mut self) {
+        self.is_staged = true;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.each.is_empty() && self.replaced.is_none()
     }
@@ -96,6 +112,7 @@ impl Changes {
     pub(super) fn clear(&mut self) {
         self.each.clear();
         self.replaced = None;
+        self.is_staged = false;
     }
 
     /// The changes of single keys, in order.
@@ -139,13 +156,15 @@ impl Change {
 }
 
 impl Index {
-    /// The index of a keyspace.
-    pub(super) fn of(keys: &Keyspace) -> Self {
+    /// The index of a state.
+    pub(super) fn of(view: &StateView) -> Self {
         let index = Self {
             hasher: RandomState::new(),
             shards: std::iter::repeat_with(Shard::default).take(SHARDS).collect(),
+            staged: Mutex::default(),
         };
-        index.rebuild(keys);
+        index.swap_in(index.tables_of(&view.keys));
+        index.load_staged(view);
         index
     }
 
@@ -195,7 +214,11 @@ impl Index {
     /// Makes the changes of an operation visible, all at once. `keys` is the keyspace after it.
     pub(super) fn publish(&self, changes: &mut Changes, keys: &Keyspace) {
         if let Some(replaced) = changes.replaced.take() {
-            discard(replaced.len(), (self.rebuild(keys), replaced));
+            let staged = self.staged.lock().take_if(|_| changes.is_staged);
+            changes.is_staged = false;
+            let mut tables = staged.unwrap_or_else(|| self.tables_of(keys));
+            tables.iter_mut().for_each(|table| table.base_revision = keys.base_revision());
+            discard(replaced.len(), (self.swap_in(tables), replaced));
         } else if let [change] = changes.each.as_slice() {
             let hash = self.hash(change.key());
             self.change(&mut self.shards[shard_of(hash)].0.write().entries, hash, change);
@@ -219,16 +242,52 @@ impl Index {
     pub(super) fn reload(&self, load: impl FnOnce() -> StateView) -> StateView {
         let mut guards = self.lock_all();
         guards.iter_mut().for_each(|guard| **guard = Table::default());
+        *self.staged.lock() = None;
         let view = load();
         for (guard, table) in guards.iter_mut().zip(self.tables_of(&view.keys)) {
             **guard = table;
         }
+        drop(guards);
+        self.load_staged(&view);
         view
     }
 
-    /// Replaces the whole content and returns the old one. The new tables are built before anything is locked.
-    fn rebuild(&self, keys: &Keyspace) -> Vec<Table> {
-        let mut tables = self.tables_of(keys);
+    fn load_staged(&self, view: &StateView) {
+        *self.staged.lock() = view.staged.as_ref().map(|staged| self.tables_of(&staged.keys));
+    }
+
+    /// Begins the tables of a new staged restore.
+    pub(super) fn begin_staged(&self) {
+        self.discard_staged();
+        *self.staged.lock() = Some(std::iter::repeat_with(Table::default).take(SHARDS).collect());
+    }
+
+    /// Adds entries to the tables of the staged restore, which is expected to end with `expected_len` keys.
+    pub(super) fn stage(&self, entries: Vec<Entry>, expected_len: usize) {
+        let Some(tables) = &mut *self.staged.lock() else { return };
+        let rehash = |held: &Entry| self.hash(held.key_bytes());
+        for entry in entries {
+            let hash = self.hash(entry.key_bytes());
+            let table = &mut tables[shard_of(hash)].entries;
+            let len = table.len();
+            if len == table.capacity() {
+                let steps = successors(Some(expected_len / SHARDS), |step| Some(step / STAGED_GROWTH_FACTOR));
+                let next = steps.take_while(|step| *step > len).last();
+                table.reserve(next.map_or(0, |next| next - len), rehash);
+            }
+            table.entry(hash, |held| *held == entry, rehash).insert(entry);
+        }
+    }
+
+    /// Frees the tables of a staged restore that has ended without a commit.
+    pub(super) fn discard_staged(&self) {
+        if let Some(tables) = self.staged.lock().take() {
+            discard(tables.iter().map(|table| table.entries.len()).sum(), tables);
+        }
+    }
+
+    /// Replaces the whole content and returns the old one.
+    fn swap_in(&self, mut tables: Vec<Table>) -> Vec<Table> {
         for (mut guard, table) in self.lock_all().into_iter().zip(&mut tables) {
             std::mem::swap(&mut *guard, table);
         }

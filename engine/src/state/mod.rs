@@ -172,7 +172,9 @@ impl State {
         advance_to(&mut view, at);
         view.keys.advance(batch.time_ms);
         let now_ms = view.time_ms();
-        view.staged.take_if(|staged| staged.is_abandoned(now_ms));
+        if let Some(abandoned) = view.staged.take_if(|staged| staged.is_abandoned(now_ms)) {
+            abandoned.discard();
+        }
         self.shared.publish_time(&view);
         let mut outcomes = Vec::with_capacity(batch.ops.len());
         self.revisions.clear();
@@ -206,6 +208,9 @@ impl State {
             outcomes.push(outcome);
             self.revisions.push(revision);
             self.shared.index.publish(&mut self.changes, &view.keys);
+        }
+        if view.staged.is_none() {
+            self.shared.index.discard_staged();
         }
         self.shared.publish_stats(&view);
         // Under the lock of the state, so that a view is never newer than the history.
@@ -526,12 +531,10 @@ impl OpContext<'_> {
                 let is_ordered = self.view.level >= FeatureLevel::CREATION_ORDER;
                 let remaining = if is_ordered { entries.len() } else { 0 };
                 restored.add(entries, u32::try_from(remaining).unwrap_or(u32::MAX), now_ms);
-                self.replace_keys(restored.keys);
-                Ok(Reply::Count(restored.counted))
+                Ok(self.replace_keys(restored))
             }
             Op::RestorePart { restore, part, entries, remaining } => {
-                restore::add_part(&mut self.view.staged, (*restore, *part), entries, *remaining, now_ms)
-                    .map(Reply::Count)
+                self.stage_part((*restore, *part), entries, *remaining)
             }
             Op::RestoreCommit { restore, parts } => self.commit_restore(*restore, *parts),
             Op::ImportCommit { restore, parts, leases } => {
@@ -596,15 +599,6 @@ impl OpContext<'_> {
         self.shared.index.set_base_revision(self.view.revision);
     }
 
-    /// Replaces every key.
-    fn replace_keys(&mut self, keys: Keyspace) {
-        // The creation revisions of the keys must be new ones too.
-        self.view.revision += keys.iter().map(Entry::age_at_base).max().map_or(0, u64::from);
-        self.write_set().replace(keys);
-        self.view.skip_revisions(self.view.time_ms());
-        self.view.set_base_revision();
-    }
-
     /// Executes all steps or none. Only transactions that can fail half way keep a clone of the keys for a rollback:
     /// while a clone exists, each write copies its path in the tree.
     fn exec(&mut self, steps: &[Op<'_>], answer_bytes_max: u64) -> Result<Vec<Reply>, ApplyError> {
@@ -637,14 +631,6 @@ impl OpContext<'_> {
             }
         }
         Ok(replies)
-    }
-
-    fn commit_restore(&mut self, restore: u64, parts: u32) -> Result<Reply, ApplyError> {
-        let staged = self.view.staged.take_if(|staged| staged.has_parts(restore, parts));
-        let mut staged = staged.ok_or(ApplyError::RestoreInterrupted)?;
-        staged.keys.advance(self.view.time_ms());
-        self.replace_keys(staged.keys);
-        Ok(Reply::Count(staged.counted))
     }
 
     /// Records a digest checkpoint and returns the digest. It includes the operations before it in the same entry.

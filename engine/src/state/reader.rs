@@ -48,7 +48,7 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(view: StateView) -> Self {
         Self {
-            index: Index::of(&view.keys),
+            index: Index::of(&view),
             history: History::default(),
             leases: RwLock::new(view.keys.leases.iter().map(|(id, lease)| (id, lease.clone())).collect()),
             usage: Mutex::new(usage_of(&view)),

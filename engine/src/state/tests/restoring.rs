@@ -105,6 +105,63 @@ fn an_import_takes_no_id_of_a_native_lease_and_its_keys_end_with_their_leases() 
     assert_eq!(fixture.run(&Command::Count), Reply::Count(0));
     assert_eq!(fixture.apply(import(77)), [counted(2)]);
     assert_eq!(fixture.version("a"), Some(3));
+    let lease = fixture.state.shared.index.find("a", 0, |found, _| found?.lease());
+    assert_eq!(lease.map(u64::from), Some(77));
     fixture.apply(vec![Op::EndLeases { leases: vec![77] }]);
     assert_eq!((fixture.run(&get("a")), fixture.run(&get("b"))), (Reply::NotFound, value("restored")));
+}
+
+#[test]
+fn point_reads_find_exactly_the_restored_keys_whatever_came_between_the_parts() {
+    let numbered = |numbers: std::ops::Range<u64>| -> Vec<_> {
+        numbers.map(|number| RestoreEntry { key: format!("k{number}").into(), ..entry("", None) }).collect()
+    };
+    let interruptions: [fn(&mut Fixture); 4] = [
+        |_| {},
+        |fixture| *fixture = Fixture::from_view(fixture.state.root()),
+        |fixture| fixture.state.replace(fixture.state.root()),
+        |fixture| _ = fixture.apply(vec![Op::Clear, Op::Restore { entries: vec![entry("inline", None)] }]),
+    ];
+    for interrupt in interruptions {
+        let mut fixture = Fixture::latest();
+        fixture.run(&set("old", "1"));
+        fixture.apply(vec![part(1, 0, vec![entry("abandoned", None)])]);
+        fixture.apply(vec![Op::RestorePart {
+            restore: 2,
+            part: 0,
+            entries: numbered(0..3000),
+            remaining: 6001,
+        }]);
+        interrupt(&mut fixture);
+        let mut entries = numbered(3000..6000);
+        entries.push(RestoreEntry { value: b"again"[..].into(), ..entry("k7", None) });
+        fixture.apply(vec![Op::RestorePart { restore: 2, part: 1, entries, remaining: 3001 }]);
+        assert_eq!(fixture.run(&get("k1")), Reply::NotFound);
+
+        assert_eq!(fixture.apply(vec![commit(2, 2)]), [counted(6001)]);
+        for gone in ["old", "abandoned", "inline"] {
+            assert_eq!(fixture.run(&get(gone)), Reply::NotFound);
+        }
+        assert_eq!(fixture.run(&get("k7")), value("again"));
+        let root = fixture.state.root();
+        for entry in root.iter() {
+            fixture.state.shared.index.find(entry.key_bytes(), 0, |found, base_revision| {
+                assert_eq!(found.map(Entry::attributes), Some(entry.attributes()));
+                assert_eq!(base_revision, root.base_revision());
+            });
+        }
+    }
+}
+
+#[test]
+fn the_revision_of_a_restore_counts_only_the_ages_of_keys_that_remain() {
+    for (keys, age_max) in [(["a", "b", "c"], 3), (["a", "b", "b"], 3), (["a", "b", "a"], 2), (["a"; 3], 1)] {
+        let mut fixture = Fixture::latest();
+        // Beyond the clock, so that the ages decide the revision.
+        let before = 2 * fixture.now_ms;
+        fixture.apply(vec![Op::RaiseRevision { to: before }]);
+        let entries = keys.map(|key| entry(key, None)).into();
+        fixture.apply(vec![Op::RestorePart { restore: 1, part: 0, entries, remaining: 3 }, commit(1, 1)]);
+        assert_eq!(fixture.state.root().revision(), before + age_max + 1, "{keys:?}");
+    }
 }
