@@ -1,6 +1,10 @@
 //! Reads of [etcd's data model](crate::etcd) that go through more keys than one answer can have: the parts of a
 //! range, all keys for a snapshot, and the hashes by which operators compare nodes.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
 use twox_hash::XxHash3_128;
 
 use super::digest::{Sum, hash_of_entry};
@@ -11,10 +15,6 @@ use super::past::Undone;
 use super::read_budget::ReadBudget;
 use super::view::StateView;
 use crate::etcd::{KeyValue, Range, Span};
-
-/// [`StateView::iter_by_revision`] sorts so many entries at once, or more where that needs more passes than this.
-const SORTED_AT_ONCE: usize = 1 << 18;
-const PASSES_MAX: usize = 16;
 
 impl StateView {
     /// The first keys of a range at its revision, in the order of their names: as many as its limit and `bytes_max`
@@ -86,39 +86,38 @@ impl StateView {
         deleted
     }
 
-    /// Every entry in the order of the last modifications, and then of the keys. It needs at most 12 MiB, or 3
-    /// bytes for each key if that is more.
+    /// Every entry in the order of the last modifications, and then of the keys. One pass sorts each leaf of the
+    /// tree, and the iterator merges the leaves. That takes one byte for each key, and 48 for each leaf.
     pub fn iter_by_revision(&self) -> impl Iterator<Item = &Entry> {
-        self.iter_sorted(SORTED_AT_ONCE.max(self.len().div_ceil(PASSES_MAX)))
-    }
+        let revision_of = |entry: &Entry| self.revisions_of(entry).1;
+        // For one leaf after another, the positions of its entries in the order of their revisions.
+        let mut positions = Vec::with_capacity(self.len());
+        let leaf_count = self.keys.tree().leaves().count();
+        // The entries of each leaf, and what is left of its part of `positions`.
+        let mut leaves = Vec::with_capacity(leaf_count);
+        // The next revision of each leaf, and the number of that leaf.
+        let mut heads = BinaryHeap::with_capacity(leaf_count);
+        let mut ranks = Vec::new();
+        for entries in self.keys.tree().leaves() {
+            ranks.extend(entries.iter().map(revision_of).zip(0..=u8::MAX));
+            ranks.sort_unstable();
+            heads.push(Reverse((ranks[0].0, leaves.len())));
+            leaves.push((entries, positions.len()..positions.len() + entries.len()));
+            positions.extend(ranks.drain(..).map(|(_, position)| position));
+        }
 
-    /// Each pass through the keys finds the next `at_once` entries.
-    pub(super) fn iter_sorted(&self, at_once: usize) -> impl Iterator<Item = &Entry> {
-        let mut last = None;
-        let mut left = self.len();
-        let passes = std::iter::from_fn(move || {
-            if left == 0 {
-                return None;
+        std::iter::from_fn(move || {
+            let mut head = heads.peek_mut()?;
+            let Reverse((_, leaf)) = *head;
+            let (entries, left) = &mut leaves[leaf];
+            let entry_at = |at: usize| &entries[usize::from(positions[at])];
+            let entry = left.next().map(entry_at);
+            match left.clone().next() {
+                Some(next) => *head = Reverse((revision_of(entry_at(next)), leaf)),
+                None => _ = PeekMut::pop(head),
             }
-            let mut found = Vec::with_capacity(left.min(2 * at_once));
-            for (position, entry) in self.iter().enumerate() {
-                let rank = (self.revisions_of(entry).1, position);
-                if Some(rank) <= last {
-                    continue;
-                }
-                if found.len() == 2 * at_once {
-                    found.select_nth_unstable_by_key(at_once, |(rank, _)| *rank);
-                    found.truncate(at_once);
-                }
-                found.push((rank, entry));
-            }
-            found.sort_unstable_by_key(|(rank, _)| *rank);
-            found.truncate(at_once);
-            last = found.last().map(|(rank, _)| *rank);
-            left -= found.len();
-            Some(found)
-        });
-        passes.flatten().map(|(_, entry)| entry)
+            entry
+        })
     }
 
     /// What has changed in a range since its revision. The history bounds the work.

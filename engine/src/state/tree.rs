@@ -212,6 +212,19 @@ impl Tree {
         }
     }
 
+    /// The entries of each leaf, ascending. No leaf is empty, or has more than 256 entries.
+    pub(super) fn leaves(&self) -> impl Iterator<Item = &[Entry]> {
+        let mut pending: Vec<&Child> = self.root.iter().collect();
+        std::iter::from_fn(move || {
+            loop {
+                match &pending.pop()?.node {
+                    Node::Branch(branch) => pending.extend(branch.children.iter().rev()),
+                    Node::Leaf(leaf) => return Some(leaf.entries.as_slice()),
+                }
+            }
+        })
+    }
+
     /// All entries, ascending.
     pub(super) fn iter(&self) -> Iter<'_> {
         self.iter_from(Bound::Unbounded)

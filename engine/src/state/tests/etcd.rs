@@ -160,10 +160,17 @@ fn a_snapshot_gets_each_key_once_in_the_order_of_revisions_and_the_last_deletion
     let root = fixture.state.root();
     let deleted = root.last_deleted(fixture.state.reader().history());
     assert_eq!(deleted.iter().map(Entry::key_bytes).collect::<Vec<_>>(), [b"k0", b"k7"]);
-    let mut expected: Vec<_> = root.iter().collect();
-    expected.sort_by_key(|entry| root.revisions_of(entry).1);
-    for at_once in [1, 2, 5, root.len(), 100] {
-        assert_eq!(root.iter_sorted(at_once).collect::<Vec<_>>(), expected, "{at_once}");
+
+    // Each revision has keys in several leaves, and some in the same one.
+    for round in 0..100 {
+        let puts = (0..12)
+            .map(|step| put(&format!("m{:03}", (round * 37 + step / 2 * 101 + step % 2) % 701), "v", 0));
+        steps(&mut fixture, puts.collect()).unwrap();
+    }
+    for root in [StateView::default(), root, fixture.state.root()] {
+        let mut expected: Vec<_> = root.iter().collect();
+        expected.sort_by_key(|entry| root.revisions_of(entry).1);
+        assert_eq!(root.iter_by_revision().collect::<Vec<_>>(), expected);
     }
 }
 
