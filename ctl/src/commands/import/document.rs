@@ -8,10 +8,8 @@ use std::io::{self, BufWriter, Cursor, Read, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
 use vaylix_backup::leases::Leases;
+use vaylix_backup::{Entry, append_entry};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
 use crate::error::{Error, file_error};
@@ -19,9 +17,12 @@ use crate::render::time;
 
 /// The entries of a backup of version 2.
 pub(super) struct Document {
-    /// Each entry follows a comma. The file has no name, so no secret of etcd stays on the disk, however this program ends.
+    /// The records of the entries. The file has no name, so no secret of etcd stays on the disk, however this program
+    /// ends.
     file: BufWriter<File>,
     file_bytes: u64,
+    /// The length of the entries in the document, without commas.
+    json_bytes: u64,
     entries: Vec<Stored>,
 }
 
@@ -31,28 +32,54 @@ struct Stored {
     bytes: Range<u64>,
 }
 
+/// An entry in the file: the version (8 bytes), the deadline or `u64::MAX` (8), the length of the key (4), the key and the value.
+/// JSON would take a third more.
+fn to_record(entry: &Entry<'_>) -> io::Result<Vec<u8>> {
+    let key_len = u32::try_from(entry.key.len()).map_err(io::Error::other)?;
+    let (version, deadline) =
+        (entry.version.to_le_bytes(), entry.expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
+    Ok([&version[..], &deadline, &key_len.to_le_bytes(), &entry.key, &entry.value].concat())
+}
+
+fn from_record(record: &[u8]) -> Option<Entry<'_>> {
+    let (version, rest) = record.split_first_chunk()?;
+    let (deadline, rest) = rest.split_first_chunk()?;
+    let (key_len, rest) = rest.split_first_chunk()?;
+    let (key, value) = rest.split_at_checked(u32::from_le_bytes(*key_len) as usize)?;
+    let expires_at_ms = Some(u64::from_le_bytes(*deadline)).filter(|deadline| *deadline < u64::MAX);
+    Some(Entry { key: key.into(), value: value.into(), expires_at_ms, version: u64::from_le_bytes(*version) })
+}
+
+fn with_advice(error: &io::Error) -> io::Error {
+    let message = format!(
+        "cannot write a temporary file in {}: {error}; set TMPDIR to a directory with room for all keys and values",
+        std::env::temp_dir().display()
+    );
+    io::Error::new(error.kind(), message)
+}
+
 impl Document {
     pub(super) fn new() -> Result<Self, Error> {
         let file = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
-        Ok(Self { file: BufWriter::new(file), file_bytes: 0, entries: Vec::new() })
+        Ok(Self { file: BufWriter::new(file), file_bytes: 0, json_bytes: 0, entries: Vec::new() })
     }
 
-    pub(super) fn add(&mut self, entry: &KeyValue, expires_at_ms: Option<u64>) -> io::Result<()> {
-        let (member, key) = match str::from_utf8(&entry.key) {
-            Ok(text) => ("key", text.to_owned()),
-            Err(_) => ("key_base64", STANDARD.encode(&entry.key)),
+    pub(super) fn add(&mut self, added: &KeyValue, expires_at_ms: Option<u64>) -> io::Result<()> {
+        let entry = Entry {
+            key: added.key[..].into(),
+            value: added.value[..].into(),
+            expires_at_ms,
+            version: u64::try_from(added.version).map_err(io::Error::other)?,
         };
-        let mut object =
-            json!({ member: key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
-        if let Some(expires_at_ms) = expires_at_ms {
-            object["expires_at_ms"] = expires_at_ms.into();
-        }
-
-        let text = format!(",{object}");
-        self.file.write_all(text.as_bytes())?;
+        let record = to_record(&entry)?;
+        self.file.write_all(&record).map_err(|error| with_advice(&error))?;
         let start = self.file_bytes;
-        self.file_bytes += text.len() as u64;
-        self.entries.push(Stored { create_revision: entry.create_revision, bytes: start..self.file_bytes });
+        self.file_bytes += record.len() as u64;
+        self.entries.push(Stored { create_revision: added.create_revision, bytes: start..self.file_bytes });
+
+        let mut json = Vec::new();
+        append_entry(&entry, &mut json);
+        self.json_bytes += json.len() as u64;
         Ok(())
     }
 
@@ -76,41 +103,46 @@ impl Document {
 
         // Keys of one transaction stay in the order in which they were added.
         self.entries.sort_unstable_by_key(|entry| (entry.create_revision, entry.bytes.start));
-        // The first entry has no comma.
-        let comma_bytes = u64::from(!self.entries.is_empty());
-        if let Some(first) = self.entries.first_mut() {
-            first.bytes.start += comma_bytes;
-        }
-
-        let total = (head.len() + tail.len()) as u64 + self.file_bytes - comma_bytes;
-        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;
-        let entries = Sorted { file, current: 0..0, later: self.entries.into_iter() };
+        let comma_count = self.entries.len().saturating_sub(1);
+        let total = (head.len() + comma_count + tail.len()) as u64 + self.json_bytes;
+        let file = self.file.into_inner().map_err(|failed| with_advice(failed.error()))?;
+        let entries = Sorted { file, current: Cursor::default(), later: self.entries.into_iter() };
         Ok((Box::new(Cursor::new(head).chain(entries).chain(Cursor::new(tail))), total))
     }
 }
 
-/// Reads the stored entries in the order of their list.
+/// Reads the stored entries as JSON, in the order of their list.
 struct Sorted {
     file: File,
-    /// What is left of the entry that is being read.
-    current: Range<u64>,
+    /// The entry that is being read, with the comma after it.
+    current: Cursor<Vec<u8>>,
     later: std::vec::IntoIter<Stored>,
+}
+
+impl Sorted {
+    /// Returns false after the last entry.
+    fn advance(&mut self) -> io::Result<bool> {
+        let Some(Stored { bytes, .. }) = self.later.next() else { return Ok(false) };
+        let mut record = vec![0; usize::try_from(bytes.end - bytes.start).map_err(io::Error::other)?];
+        self.file.read_exact_at(&mut record, bytes.start)?;
+        let entry = from_record(&record).ok_or_else(|| io::Error::other("the temporary file is damaged"))?;
+
+        let mut json = Vec::new();
+        append_entry(&entry, &mut json);
+        if self.later.len() > 0 {
+            json.push(b',');
+        }
+        self.current = Cursor::new(json);
+        Ok(true)
+    }
 }
 
 impl Read for Sorted {
     /// Fills the buffer, because each read becomes a message of the upload.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            if self.current.is_empty() {
-                let Some(next) = self.later.next() else { break };
-                self.current = next.bytes;
-            }
-            let left = usize::try_from(self.current.end - self.current.start).unwrap_or(usize::MAX);
-            let count = left.min(buffer.len() - filled);
-            self.file.read_exact_at(&mut buffer[filled..][..count], self.current.start)?;
-            self.current.start += count as u64;
-            filled += count;
+        let mut filled = self.current.read(buffer)?;
+        while filled < buffer.len() && self.advance()? {
+            filled += self.current.read(&mut buffer[filled..])?;
         }
         Ok(filled)
     }
@@ -119,6 +151,33 @@ impl Read for Sorted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_temporary_file_is_hardly_larger_than_the_keys_and_values_and_keeps_their_attributes() {
+        let entries = [(&b"text"[..], Some(1 << 41)), (b"\xff", None)].map(|(key, expires_at_ms)| Entry {
+            key: key.into(),
+            value: vec![7; 3000].into(),
+            expires_at_ms,
+            version: 5,
+        });
+        let mut document = Document::new().unwrap();
+        for Entry { key, value, expires_at_ms, .. } in &entries {
+            let (key, value) = (key.to_vec().into(), value.to_vec().into());
+            document
+                .add(&KeyValue { key, value, version: 5, ..KeyValue::default() }, *expires_at_ms)
+                .unwrap();
+        }
+        document.file.flush().unwrap();
+        assert!(document.file.get_ref().metadata().unwrap().len() < 6100);
+
+        let mut found = Vec::new();
+        let collect = |entry| {
+            found.push(entry);
+            true
+        };
+        vaylix_backup::entries(document.finish(9, &Leases::default()).unwrap().0, 2, collect).unwrap();
+        assert_eq!(found, entries);
+    }
 
     #[test]
     fn entries_are_in_the_order_of_their_creation() {
