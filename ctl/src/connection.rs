@@ -50,7 +50,8 @@ const STALE_HEADER: &str = "vaylix-stale";
 
 /// Default timeout of a request, slightly longer than that of the server.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(65);
-/// The same for long operations: membership changes, snapshots and backups.
+/// The same for long operations: membership changes, snapshots and backups. The server ends those that make no
+/// progress, so the wait goes on if the server still responds.
 const LONG_ANSWER_TIME_MAX: Duration = Duration::from_secs(610);
 /// Timeout of the first response: the kernel accepts connections even for a frozen process.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
@@ -118,6 +119,13 @@ pub(crate) struct ConnectedNode {
 }
 
 impl ConnectedNode {
+    /// Whether the server answers a health check. HTTP/2 pings may reach only a proxy.
+    async fn responds(&self) -> bool {
+        let mut health = HealthClient::new(self.channel.clone());
+        let check = Box::pin(health.check(HealthCheckRequest::default()));
+        matches!(tokio::time::timeout(ANSWER_TIME_MAX, check).await, Ok(Ok(_)))
+    }
+
     /// Interprets the error of a request to this node, or of a stream.
     pub(crate) fn interpret_error(&self, status: &Status, effect: Effect) -> Error {
         if let Some(reason) = self.errors.tls_error() {
@@ -442,19 +450,20 @@ impl Client {
                 ready.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
                 method(grpc, request).await
             };
-            let answer = tokio::time::timeout(self.timeout(kind), answer);
+            let may_wait_longer = async || kind.is_long && self.timeout.is_none() && node.responds().await;
+            let answer = within_renewed(self.timeout(kind), may_wait_longer, answer);
             let status =
                 match if kind.shows_waiting_time { with_waiting_time(answer).await } else { answer.await } {
-                    Ok(Ok(response)) if is_stale(response.metadata()) => {
+                    Some(Ok(response)) if is_stale(response.metadata()) => {
                         stale.get_or_insert((node, Ok(response.into_inner())));
                         continue;
                     }
-                    Ok(Ok(response)) => {
+                    Some(Ok(response)) => {
                         self.node = Some(node);
                         return Ok(response.into_inner());
                     }
-                    Ok(Err(status)) => status,
-                    Err(_) => Status::deadline_exceeded("request timed out"),
+                    Some(Err(status)) => status,
+                    None => Status::deadline_exceeded("request timed out"),
                 };
             let error = node.interpret_error(&status, kind.effect);
             if self.renew_login_after(&error)? {
@@ -663,6 +672,25 @@ pub(crate) fn decode<M: Message + Default>(response: Bytes) -> Result<M, Status>
     M::decode(response).map_err(|error| Status::internal(error.to_string()))
 }
 
+/// Waits for `answer` for `time_max`, and as long again each time that `renew` returns true. None after that.
+async fn within_renewed<T>(
+    time_max: Duration,
+    renew: impl AsyncFn() -> bool,
+    answer: impl Future<Output = T>,
+) -> Option<T> {
+    let time_out = async {
+        tokio::time::sleep(time_max).await;
+        while renew().await {
+            tokio::time::sleep(time_max).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = answer => Some(answer),
+        () = time_out => None,
+    }
+}
+
 /// Waits for a long operation, and displays the waiting time.
 async fn with_waiting_time<T>(answer: impl Future<Output = T>) -> T {
     let mut answer = pin!(answer);
@@ -687,4 +715,20 @@ pub(crate) fn tls(files: &ClientFiles) -> Result<Arc<ClientConfig>, Error> {
     let mut config = files.config(time::now_ms()).map_err(Error::usage)?;
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_operation_is_awaited_until_its_server_stops_responding() {
+        let hour = Duration::from_secs(3600);
+        for (responds_for, is_answered) in [(hour, true), (hour / 2, false), (Duration::ZERO, false)] {
+            let begun = tokio::time::Instant::now();
+            let responds = async || begun.elapsed() < responds_for;
+            let answer = within_renewed(LONG_ANSWER_TIME_MAX, responds, tokio::time::sleep(hour)).await;
+            assert_eq!(answer.is_some(), is_answered, "{responds_for:?}");
+        }
+    }
 }
