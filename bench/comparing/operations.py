@@ -11,9 +11,13 @@ from typing import Any
 from harness.archive import new_archive
 from harness.etcd_api import EtcdApiCluster, etcdctl_beside, measured_etcd, measured_vaylix
 from harness.processes import HarnessError, require, to_flags, wait_for
-from harness.servers import Server, request
+from harness.servers import Server, metric_sum, request
 
 Command = Sequence[str]
+Run = Callable[[list[Command]], None]
+# etcd compacts its log every 100 entries, and then always drops the first one, which a new member needs.
+ETCD_COMPACTED_INDEX = 200
+BOOTSTRAP_FILE = "new-cluster"
 
 
 class Side(ABC):
@@ -52,7 +56,15 @@ class Side(ABC):
         """Prepares the cluster for the start of a wiped node."""
 
     @abstractmethod
-    def restore(self, file: Path, run: Callable[[list[Command]], None], start: Callable[[], None]) -> None:
+    def purge_log(self, run: Run, start: Callable[[], None]) -> None:
+        """Makes the leader drop the start of its log. `run` and `start` are as for `restore`."""
+
+    @abstractmethod
+    def has_received_snapshot(self, node: Server) -> bool:
+        """Whether the leader has sent its state to this node since the node's start."""
+
+    @abstractmethod
+    def restore(self, file: Path, run: Run, start: Callable[[], None]) -> None:
         """Restores a backup into wiped nodes. `run` runs commands in parallel; `start` starts the nodes."""
 
 
@@ -81,7 +93,27 @@ class VaylixSide(Side):
     def admit_replacement(self, node: Server) -> None:
         """A wiped node rejoins by itself."""
 
-    def restore(self, file: Path, run: Callable[[list[Command]], None], start: Callable[[], None]) -> None:
+    def purge_log(self, run: Run, start: Callable[[], None]) -> None:
+        usual = [dict(node.options) for node in self.group.nodes]
+        for node in self.group.nodes:
+            node.end()
+            node.options.update(pitr_retain_seconds=0, wal_retain_segments=0)
+        start()
+        # The replacement runs with the usual settings.
+        for node, options in zip(self.group.nodes, usual, strict=True):
+            node.options = options
+        run([self.ctl_command("snapshot")])
+
+    def has_received_snapshot(self, node: Server) -> bool:
+        return "installing a snapshot from the leader" in node.log()
+
+    def restore(self, file: Path, run: Run, start: Callable[[], None]) -> None:
+        # As in the manual. Without a bootstrap file, empty nodes first listen for two seconds.
+        for node in self.group.nodes:
+            node.options.update(cluster_founding_file=BOOTSTRAP_FILE)
+        first = self.group.nodes[0]
+        first.data_dir.mkdir(0o700)
+        (first.data_dir / BOOTSTRAP_FILE).touch()
         start()
         run([self.ctl_command("backup", "restore", "--file", str(file))])
 
@@ -107,7 +139,19 @@ class EtcdSide(Side):
         change("add", peerURLs=old["peerURLs"])
         node.options.update(initial_cluster_state="existing")
 
-    def restore(self, file: Path, run: Callable[[list[Command]], None], start: Callable[[], None]) -> None:
+    def purge_log(self, run: Run, start: Callable[[], None]) -> None:
+        leader = self.group.leader()
+
+        def is_compacted() -> bool:
+            self.call(leader, "kv/put", key="AA==")
+            return int(self.call(leader, "maintenance/status").get("raftIndex", 0)) > ETCD_COMPACTED_INDEX
+
+        wait_for("etcd has compacted its log", is_compacted)
+
+    def has_received_snapshot(self, node: Server) -> bool:
+        return metric_sum(node, r"etcd_network_snapshot_receive_success\S*") > 0
+
+    def restore(self, file: Path, run: Run, start: Callable[[], None]) -> None:
         names = ("name", "data_dir", "initial_cluster", "initial_advertise_peer_urls")
         members = [to_flags(**{name: node.options[name] for name in names}) for node in self.group.nodes]
         run([[self._etcdutl, "snapshot", "restore", str(file), *member] for member in members])

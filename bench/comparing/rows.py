@@ -69,6 +69,7 @@ OPERATIONS = {
     "backup": "save a backup",
     "snapshot": "`etcdctl snapshot save`",
     "replace": "replace a follower",
+    "replace-snapshot": "replace a follower, from a snapshot",
     "kill-follower": "kill and start a follower",
     "stop-follower": "stop and start a follower",
     "kill-leader": "kill and start the leader",
