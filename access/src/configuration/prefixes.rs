@@ -156,6 +156,21 @@ fn plan(
     // A new prefix inherits the history of its keys, and so the limits of the enclosing prefix.
     let enclosing = before.prefixes().deciding(prefix).and_then(|managed| managed.rules.history);
     let rules = update.map(|update| update.apply_to(present, enclosing, root.feature_level())).transpose()?;
+    // Auditing alone has created such a record, so its end removes the record. Within another managed prefix, a
+    // record without settings still turns history off.
+    let ends_audit = update.is_some_and(|update| update.audit == Some(false) && update.history.is_none());
+    let is_enclosed =
+        before.prefixes().iter().any(|other| *other.prefix != *prefix && prefix.starts_with(&*other.prefix));
+    if ends_audit
+        && !is_enclosed
+        && let Some(rules) = rules
+            .as_ref()
+            .filter(|rules| **rules == PrefixRules { salt: rules.salt, ..PrefixRules::default() })
+    {
+        let edit = present.map(|_| Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: None });
+        let view = PrefixView { prefix: prefix.to_owned(), rules: rules.clone(), extent: None };
+        return Ok((edit, PrefixChange { view: Some(view), ..PrefixChange::default() }));
+    }
     if rules.as_ref() == present {
         return Ok((None, PrefixChange { view: view_of(before, prefix), ..PrefixChange::default() }));
     }

@@ -334,6 +334,20 @@ fn the_leader_drops_changes_that_are_too_old_and_a_dry_run_counts_what_settings_
 }
 
 #[test]
+fn the_end_of_auditing_removes_a_prefix_without_other_settings() {
+    let server = Server::start(&[]).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "kept/" }));
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "kept/exception/", "history": false }));
+    for prefix in ["search/", "kept/", "kept/exception/"] {
+        for audit in [true, false] {
+            let answer = change(&server, "POST", "/v1/prefixes", json!({ "prefix": prefix, "audit": audit }));
+            assert_eq!(answer["prefix"]["audit"], audit);
+        }
+    }
+    assert_eq!(rows(&get(&server, "/v1/prefixes")["prefixes"], &["/prefix"]), ["kept/", "kept/exception/"]);
+}
+
+#[test]
 fn slips_and_partial_results_are_refused() {
     let server = managed(&[]);
     let secret = |text| json!({ "entries": entries(&[("shop/db/password", text)]) });
