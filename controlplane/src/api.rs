@@ -38,7 +38,7 @@ use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
     access, activity, archive, audit, audit_merge, backup, cluster, configuration, flags, identity, keys,
-    locks, maintenance, prefixes, sessions, tokens, txn, usage,
+    locks, maintenance, prefixes, sessions, tokens, txn, usage, user_limit,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -166,6 +166,7 @@ operations! {
         PUT "/v1/users/{name}/password" [Leader] => set_password(SetPasswordRequest) = access::set_password;
         GET "/v1/sessions" [Member PerNode] => list_sessions(ListSessionsRequest) = sessions::list;
         POST "/v1/sessions/end" [Member] => end_sessions(EndSessionsRequest) = sessions::end;
+        POST "/v1/users/{name}/limit" [Member] => limit_user(LimitUserRequest) = user_limit::limit;
         DELETE "/v1/users/{name}" [Leader] => drop_user(DropUserRequest) = access::drop_user;
         GET "/v1/users/{name}/rights" => get_rights(GetRightsRequest) = access::get_rights;
         PUT "/v1/users/{user}/roles/{role}" [Leader] => grant_role(GrantRoleRequest) = access::grant_role;

@@ -13,7 +13,7 @@ use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{
     Access, Caller, ClientContext, Connection, Executor, FeatureLevel, ForwardedLogin, Gateway, Identity,
-    Listener, UserTotals, network,
+    Listener, UserTotals, Work, network,
 };
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{Backlog, ClientCertificate, Forwarded, bearer_token};
@@ -256,8 +256,13 @@ impl RequestAuth {
     /// # Errors
     /// `SRV-005` before the server is ready, `SRV-007` for unreadable credentials, an invalid token or a
     /// certificate that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only
-    /// a cookie, `SRV-012` when the user has its share of requests or connections.
-    pub(crate) async fn identify(&self) -> Result<Caller> {
+    /// a cookie, `SRV-012` when the user has its share of requests or connections, or exceeds its limit.
+    pub(crate) fn identify(&self) -> impl Future<Output = Result<Caller>> {
+        self.identify_for(Work::Other)
+    }
+
+    /// Like [`identify`](Self::identify), for work that may be exempt from the limit of the user.
+    pub(crate) async fn identify_for(&self, work: Work<'_>) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
         let connection = self.connection;
         let client = match &self.credentials {
@@ -282,6 +287,12 @@ impl RequestAuth {
         if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
             let totals = self.totals.get_or_init(|| Arc::clone(caller.client().totals()));
             slot.acquire_for_user(identity).inspect_err(|_| totals.count_refusal())?;
+            // Administrators are exempt, so that they can always lift a limit. A request may identify its caller twice.
+            if !identity.is_admin() && slot.charge.get().is_none() {
+                let charge =
+                    gateway.charge(caller.client(), work, 0).inspect_err(|_| totals.count_refusal())?;
+                slot.charge.get_or_init(|| charge);
+            }
         }
         if self.needs_current_state && caller.client().identity().is_some() && !caller.confirm_reads().await {
             if self.is_forwarded() {
@@ -294,8 +305,13 @@ impl RequestAuth {
     }
 
     /// Authenticates a caller whose commands the leader executes. A forwarded request is not passed on again.
-    pub(crate) async fn identify_for_leader(&self) -> Result<Caller> {
-        let caller = self.identify().await?;
+    pub(crate) fn identify_for_leader(&self) -> impl Future<Output = Result<Caller>> {
+        self.identify_for_leader_work(Work::Other)
+    }
+
+    /// Like [`identify_for_leader`](Self::identify_for_leader), for work that may be exempt from the limit of the user.
+    pub(crate) async fn identify_for_leader_work(&self, work: Work<'_>) -> Result<Caller> {
+        let caller = self.identify_for(work).await?;
         Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
     }
 

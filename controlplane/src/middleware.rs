@@ -140,6 +140,10 @@ impl Middleware {
             totals.count_received(received_bytes.load(Ordering::Relaxed));
             response = response.map(|body| counted_body(body, move |len| totals.count_sent(len)));
         }
+        if let Some(charge) = slot.charge.get().filter(|charge| !charge.is_empty()).cloned() {
+            charge.add_bytes(|| received_bytes.load(Ordering::Relaxed));
+            response = response.map(|body| counted_body(body, move |len| charge.add_bytes(|| len)));
+        }
         (response, slot.take())
     }
 

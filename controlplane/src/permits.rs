@@ -3,10 +3,10 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use vaylix_access::{Identity, claim_of, errors};
+use vaylix_access::{Charge, Identity, claim_of, errors};
 use vaylix_fairness::User;
 use vaylix_http::{Exhausted, NoPlace, Permit, Place, ShareLimit};
 
@@ -56,6 +56,8 @@ pub(crate) struct PermitSlot {
     permits: Arc<Permits>,
     place: Place,
     held: Mutex<Held>,
+    /// Set once the limit of the user has admitted the request.
+    pub(crate) charge: OnceLock<Charge>,
 }
 
 #[derive(Default)]
@@ -66,7 +68,7 @@ struct Held {
 
 impl PermitSlot {
     pub(crate) fn new(permits: Arc<Permits>, place: Place) -> Self {
-        Self { permits, place, held: Mutex::default() }
+        Self { permits, place, held: Mutex::default(), charge: OnceLock::new() }
     }
 
     pub(crate) fn acquire_public(&self, address: IpAddr) -> Result<()> {

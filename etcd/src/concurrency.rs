@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
+use vaylix_access::Work;
 use vaylix_access::etcd::{
     Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
     SpanWatches, Step, Subject, Turn, Txn,
@@ -20,7 +21,7 @@ use vaylix_etcd_proto::v3electionpb::{
 use vaylix_etcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use crate::incoming::Incoming;
-use crate::kv::{change, key_value, unexpected};
+use crate::kv::{bytes_of, change, key_value, unexpected};
 use crate::outgoing::Outgoing;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
@@ -78,7 +79,10 @@ pub(crate) async fn resign(request: &mut Request, message: ResignRequest) -> Res
 }
 
 pub(crate) async fn leader(request: &mut Request, message: LeaderRequest) -> Result<LeaderResponse> {
-    let ([first], revision) = read(request, [oldest(&message.name)]).await?;
+    let range = oldest(&message.name);
+    let charge = request.caller.await_limit(Work::Range(&range)).await?;
+    let ([first], revision) = read(request, [range]).await?;
+    charge.add_bytes(|| bytes_of(first.as_slice()));
     Ok(LeaderResponse {
         header: request.header(revision),
         kv: Some(key_value(first.ok_or(Status::NO_ELECTED)?)),

@@ -1,6 +1,7 @@
 //! The service KV.
 
 use prost::Message;
+use vaylix_access::Work;
 use vaylix_access::etcd::{self, Answer, Change, KeyValue, Step, Txn};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
 use vaylix_etcd_proto::etcdserverpb::{
@@ -16,7 +17,10 @@ use crate::status::{Code, Result, Status};
 
 pub(crate) async fn range(request: &mut Request, message: RangeRequest) -> Result<Listed> {
     let is_serializable = message.serializable;
-    let (listing, revision) = request.list(checks::range(message)?, is_serializable).await?;
+    let range = checks::range(message)?;
+    let charge = request.caller.await_limit(Work::Range(&range)).await?;
+    let (listing, revision) = request.list(range, is_serializable).await?;
+    charge.add_bytes(|| listing.bytes);
     Ok(Listed { header: request.header(revision), listing })
 }
 
@@ -47,7 +51,10 @@ pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<Tr
     let (answer, revision) = if has_written {
         write(request, txn, len).await?
     } else {
-        request.read(txn, is_serializable).await?
+        let charge = request.caller.await_limit(Work::Txn(&txn)).await?;
+        let (answer, revision) = request.read(txn, is_serializable).await?;
+        charge.add_bytes(|| returned_bytes(&answer));
+        (answer, revision)
     };
     match response(answer, request.header(revision)) {
         Some(Response::ResponseTxn(response)) => Ok(Transacted { response, has_written }),
@@ -62,6 +69,7 @@ pub(crate) async fn compact(request: &mut Request, message: CompactionRequest) -
 
 /// Has the leader make a change. Returns the answer and its revision.
 pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Answer, u64)> {
+    let charge = request.caller.await_limit(Work::Change(&change)).await?;
     let outcome = request
         .origin
         .shared
@@ -69,7 +77,25 @@ pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Ans
         .call(&mut request.caller, &etcd::LeaderCall::Change(change))
         .await
         .map_err(Status::from);
-    outcome.inspect_err(|status| request.origin.shared.metrics.count_failed_change(status))
+    match &outcome {
+        Ok((answer, _)) => charge.add_bytes(|| returned_bytes(answer)),
+        Err(status) => request.origin.shared.metrics.count_failed_change(status),
+    }
+    outcome
+}
+
+fn returned_bytes(answer: &Answer) -> usize {
+    match answer {
+        Answer::Range { keys, .. } | Answer::Delete { previous: keys, .. } => bytes_of(keys),
+        Answer::Put(previous) => bytes_of(previous.as_slice()),
+        Answer::Txn { answers, .. } => answers.iter().map(returned_bytes).sum(),
+        Answer::Lease { .. } | Answer::Done => 0,
+    }
+}
+
+/// The bytes of keys and their values.
+pub(crate) fn bytes_of(keys: &[KeyValue]) -> usize {
+    keys.iter().map(|found| found.key.len() + found.value.len()).sum()
 }
 
 /// Executes the transaction of a request of `len` bytes.

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
+use vaylix_access::Work;
 use vaylix_access::etcd::{self, Answer, Change, Refusal};
 use vaylix_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -115,6 +116,8 @@ pub(crate) async fn time_to_live(
     message: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse> {
     let LeaseTimeToLiveRequest { id, keys: with_keys } = message;
+    let charge =
+        request.caller.await_limit(Work::TimeToLive { lease: id.cast_unsigned(), with_keys }).await?;
     match request
         .origin
         .shared
@@ -122,13 +125,16 @@ pub(crate) async fn time_to_live(
         .call(&mut request.caller, &etcd::LeaderCall::TimeToLive { lease: id.cast_unsigned(), with_keys })
         .await
     {
-        Ok((Answer::Lease { ttl_ms, left_ms, keys, .. }, revision)) => Ok(LeaseTimeToLiveResponse {
-            header: request.header(revision),
-            id,
-            ttl: seconds(left_ms),
-            granted_ttl: seconds(ttl_ms),
-            keys,
-        }),
+        Ok((Answer::Lease { ttl_ms, left_ms, keys, .. }, revision)) => {
+            charge.add_bytes(|| keys.iter().map(|key| key.len()).sum());
+            Ok(LeaseTimeToLiveResponse {
+                header: request.header(revision),
+                id,
+                ttl: seconds(left_ms),
+                granted_ttl: seconds(ttl_ms),
+                keys,
+            })
+        }
         Ok(_) => Err(unexpected()),
         Err(etcd::Error::Refused(Refusal::LeaseNotFound)) => Ok(LeaseTimeToLiveResponse {
             header: request.present_header(),
@@ -141,6 +147,7 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn leases(request: &mut Request, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
+    request.caller.await_limit(Work::Other).await?;
     let (ids, revision) = request.origin.shared.etcd.leases(&mut request.caller).await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id: id.cast_signed() }).collect();
     Ok(LeaseLeasesResponse { header: request.header(revision), leases })

@@ -1,6 +1,7 @@
 //! Hash, HashKV and MoveLeader of the service Maintenance.
 
 use vaylix_access::CallError;
+use vaylix_access::Work;
 use vaylix_access::etcd::{KeysHash, Standing};
 use vaylix_etcd_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
@@ -11,11 +12,13 @@ use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
 pub(crate) async fn hash(request: &mut Request, _: HashRequest) -> Result<HashResponse> {
+    request.caller.await_limit(Work::Other).await?;
     let (hash, revision) = request.origin.shared.etcd.hash(&mut request.caller).await?;
     Ok(HashResponse { header: request.header(revision), hash })
 }
 
 pub(crate) async fn hash_kv(request: &mut Request, message: HashKvRequest) -> Result<HashKvResponse> {
+    request.caller.await_limit(Work::Other).await?;
     let wanted = u64::try_from(message.revision).unwrap_or(0);
     let (KeysHash { hash, compacted }, revision) =
         request.origin.shared.etcd.hash_keys(&mut request.caller, wanted).await?;

@@ -1,11 +1,12 @@
 //! RangeStream of etcd 3.7: the answer of Range in parts. The last part has the header, `more` and `count`.
 
+use vaylix_access::Work;
 use vaylix_access::etcd::Sort;
 use vaylix_etcd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 
 use crate::checks;
 use crate::incoming::Incoming;
-use crate::kv::key_value;
+use crate::kv::{bytes_of, key_value};
 use crate::limits::{SLICE_BYTES, STREAM_PART_BYTES};
 use crate::outgoing::Outgoing;
 use crate::request::Request;
@@ -27,6 +28,7 @@ pub(crate) async fn range_stream(
     if range.created != (0, 0) || range.modified != (0, 0) {
         return Err(Status::FILTERED_STREAM);
     }
+    let charge = request.caller.await_limit(Work::Range(&range)).await?;
     let room = request.room();
     let mut counting = None;
     let turn = Box::pin(async { counting = room.for_long_read().await });
@@ -40,6 +42,7 @@ pub(crate) async fn range_stream(
         let has_room = room.try_for_response(STREAM_PART_BYTES).is_ok();
         let bytes_max = if has_room { STREAM_PART_BYTES } else { SLICE_BYTES };
         let keys = request.origin.shared.etcd.next_part(&mut request.caller, &mut parts, bytes_max).await?;
+        charge.add_bytes(|| bytes_of(&keys));
         let _turn = turn.map(Taken::of_connection);
         let mut part =
             RangeResponse { kvs: keys.into_iter().map(key_value).collect(), ..RangeResponse::default() };

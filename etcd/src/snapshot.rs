@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Write};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use vaylix_access::Work;
 use vaylix_access::etcd::SnapshotContents;
 use vaylix_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use vaylix_etcd_proto::mvccpb::KeyValue;
@@ -24,6 +25,7 @@ pub(crate) async fn snapshot(
     outgoing: &Outgoing,
 ) -> Result<()> {
     let SnapshotRequest {} = incoming.only().await?;
+    request.caller.await_limit(Work::Other).await?;
     let snapshot =
         request.origin.shared.etcd.snapshot(&mut request.caller).await.map_err(
             |error| match Status::from(error) {

@@ -121,6 +121,9 @@ impl From<ErrorReply> for Status {
             Some(Native::AuthenticationRequired) => Self::INVALID_TOKEN,
             Some(Native::AuthenticationFailed) => Self::LOGIN_FAILED,
             Some(Native::PermissionDenied) => Self::DENIED,
+            Some(Native::RateLimitExceeded) if errors::is_user_limit(&reply) => {
+                Self { reason: Some(reply.message.to_string()), ..Self::TOO_MANY_REQUESTS }
+            }
             Some(Native::RateLimitExceeded) => Self::TOO_MANY_REQUESTS,
             Some(Native::InvalidFlag) => Self::own(Code::InvalidArgument, reply),
             Some(Native::FeatureNotActive) => Self::NOT_CAPABLE,

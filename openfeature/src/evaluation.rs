@@ -7,6 +7,7 @@ mod messages;
 use futures_util::{StreamExt as _, stream};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
+use vaylix_access::Work;
 use vaylix_access::errors::invalid;
 use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation};
@@ -89,6 +90,8 @@ pub(crate) async fn answer(
         let ready = stream::iter([Ok(Event::Ready.encode(codec))]);
         return Ok((form.stream(ready.chain(changes)), Some(permit)));
     }
+    let charge = caller.await_limit(Work::Other).await?;
+    charge.add_bytes(|| message.len());
     let held = listener.response_permit(connection, &caller)?;
     let Question { flag, context } = Question::decode(codec, message, kind.is_some())?;
     let context = Context::new(context).map_err(invalid)?;
@@ -99,6 +102,7 @@ pub(crate) async fn answer(
     };
     Ok(match listener.flags.evaluator(&mut caller, set).await?.run(evaluate).await? {
         Ok(message) => {
+            charge.add_bytes(|| message.len());
             let permit = listener.sized_permit(held, connection, &caller, message.len())?;
             (form.answer(message), Some(permit))
         }

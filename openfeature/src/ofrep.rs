@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use twox_hash::XxHash3_128;
+use vaylix_access::Work;
 use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::api_token::redact;
@@ -94,6 +95,8 @@ async fn evaluate(
     body: Bytes,
 ) -> Result<Answer, ErrorReply> {
     let Login { mut caller, set, .. } = listener.identify(connection, &head.headers, "").await?;
+    let charge = caller.await_limit(Work::Other).await?;
+    charge.add_bytes(|| body.len());
     let held = listener.response_permit(connection, &caller)?;
     if let Some(revision) = events::announced_revision(head.uri.query()) {
         listener.flags.await_revision(revision).await;
@@ -108,6 +111,7 @@ async fn evaluate(
         }
     };
     let (status, json) = evaluator.run(move |evaluator| results(evaluator, wanted, &body)).await?;
+    charge.add_bytes(|| json.len());
     // The tag is that of the results: they depend on the context and the time too.
     let tag =
         (is_for_all && status.is_success()).then(|| format!("\"{:032x}\"", XxHash3_128::oneshot(&json)));

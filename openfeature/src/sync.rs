@@ -8,6 +8,7 @@ use prost::Message;
 use prost_types::Struct;
 use vaylix_access::errors::invalid;
 use vaylix_access::flags::{FlagStream, Snapshot};
+use vaylix_access::{Charge, Work};
 use vaylix_http::grpc;
 use vaylix_proto::ErrorReply;
 
@@ -58,6 +59,8 @@ pub(crate) async fn answer(
     let FlagsRequest { selector } = FlagsRequest::decode(call.message).map_err(invalid)?;
     let Login { mut caller, set, has_token_in_selector } =
         listener.identify(connection, call.headers, &selector).await?;
+    // A stream is a watch, and so is exempt.
+    let charge = if follows { Charge::default() } else { caller.await_limit(Work::Other).await? };
     let permit = listener.stream_permit(caller.client())?;
     let response = if follows {
         let versions = listener.stream(listener.flags.stream(caller, set).await?, FlagStream::next_version);
@@ -66,7 +69,9 @@ pub(crate) async fn answer(
             Err(failure) => Err((&failure).into()),
         }))
     } else {
-        grpc::answer(message(&*listener.flags.read(&mut caller, set).await?, has_token_in_selector))
+        let flags = message(&*listener.flags.read(&mut caller, set).await?, has_token_in_selector);
+        charge.add_bytes(|| flags.len());
+        grpc::answer(flags)
     };
     Ok((response, Some(permit)))
 }

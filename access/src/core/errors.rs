@@ -180,6 +180,12 @@ pub fn busy(reason: impl Display) -> ErrorReply {
     ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
 }
 
+/// Whether the temporary limit of a user has refused the request.
+#[must_use]
+pub fn is_user_limit(reply: &ErrorReply) -> bool {
+    *reply == user_limited() || *reply == user_paused()
+}
+
 /// What is wrong with the arguments of a request.
 #[must_use]
 pub fn invalid(problem: impl Display) -> ErrorReply {

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use vaylix_access::{FeatureLevel, LostKeys, Permission, RightView, Token, WhoAmI};
+use vaylix_access::{FeatureLevel, LostKeys, Permission, RightView, Token, WhoAmI, Work};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Credential, Text};
 
@@ -26,7 +26,7 @@ pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<Lo
 }
 
 pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Result<GetSessionResponse> {
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for(Work::Login).await?;
     let who = auth.access()?.users.whoami(&mut caller).await?;
     let token = auth.token();
     let in_cookie = token.filter(|_| auth.uses_cookie()).map(Credential::text);
@@ -43,7 +43,7 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
 }
 
 pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> Result<RenewSessionResponse> {
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for(Work::Login).await?;
     auth.access()?.users.whoami(&mut caller).await?;
     let Some(token) = auth.token() else {
         return Err(ApiError::field("authorization", "the request has no token to renew"));
@@ -85,7 +85,7 @@ fn right(view: RightView) -> Right {
 pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<LogoutResponse> {
     // The browser's cookie is removed too if its token has already expired.
     auth.clear_cookie();
-    let caller = auth.identify().await?;
+    let caller = auth.identify_for(Work::Login).await?;
     match auth.token() {
         Some(Credential::Jwt(_)) => {
             return Err(ApiError::field(
@@ -108,7 +108,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
 }
 
 pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoAmIResponse> {
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for(Work::Login).await?;
     let WhoAmI { user, roles, permissions, .. } = auth.access()?.users.whoami(&mut caller).await?;
     Ok(WhoAmIResponse { header: header(&caller), user, roles, permissions })
 }

@@ -4,7 +4,9 @@ use std::any::Any;
 
 use bytes::Bytes;
 use vaylix_access::etcd::Operand;
-use vaylix_access::{CallError, Caller, Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord, keys};
+use vaylix_access::{
+    CallError, Caller, Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord, Work, keys,
+};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
@@ -176,7 +178,8 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 }
 
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
-    let mut caller = auth.identify().await?.with_explained_denials();
+    let work = if request.escaped { Work::Other } else { Work::Read(request.key.as_bytes()) };
+    let mut caller = auth.identify_for(work).await?.with_explained_denials();
     let found = match request.escaped {
         true => keys::get_binary(&mut caller, key_of(request.key, true)?).await?,
         false => keys::get(&mut caller, request.key.into()).await?,
@@ -328,7 +331,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
         Expected::Anything | Expected::Version(_) => Command::Del { keys: vec![key.into()] },
     };
     let execution = Execution { if_version: expected_version, ..Execution::default() };
-    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
+    let mut caller = auth.identify_for_leader_work(Work::Command(&command)).await?.with_explained_denials();
     caller.set_message(&message)?;
     let result = caller.execute(command, execution).await;
     match result.map_err(|error| expected.failure(&caller, error))?.0 {

@@ -20,4 +20,5 @@ pub(crate) mod sessions;
 pub(crate) mod tokens;
 pub(crate) mod txn;
 pub(crate) mod usage;
+pub(crate) mod user_limit;
 pub(crate) mod watch;

@@ -1,5 +1,6 @@
 //! Transactions with conditions: the command TXN of the data plane, from a form that people can write by hand.
 
+use vaylix_access::Work;
 use vaylix_admin_proto::v1::txn_condition::Operand as WantedOperand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
@@ -19,7 +20,7 @@ pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<Tx
     let compares = each("if", conditions, compare)?;
     let command =
         Command::Txn { compares, then: each("then", then, step)?, otherwise: each("else", otherwise, step)? };
-    let mut caller = auth.identify_for_leader().await?.with_explained_denials();
+    let mut caller = auth.identify_for_leader_work(Work::Command(&command)).await?.with_explained_denials();
     caller.set_message(&message)?;
     let (reply, revision) = caller.run_transaction(command, TRANSACTION_ANSWER_BYTES_MAX).await?;
     let Reply::Exec(replies) = reply else { return Err(ApiError::unexpected_reply()) };

@@ -1,7 +1,7 @@
 //! The changes of keys as they happen: the command WATCH of the data plane, as messages.
 
 use tokio::time::sleep;
-use vaylix_access::{Caller, ManagedPrefixes, Watches, keys};
+use vaylix_access::{Caller, ManagedPrefixes, Watches, Work, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
@@ -26,7 +26,7 @@ impl KeyWatch {
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
         let revealed = (request.reveal && !request.keys_only).then(|| request.pattern.clone());
         let command = command(request)?;
-        let mut caller = auth.identify().await?.with_explained_denials();
+        let mut caller = auth.identify_for(Work::Command(&command)).await?.with_explained_denials();
         auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
         if let Some(pattern) = &revealed {

@@ -173,6 +173,7 @@ impl Outbox {
         if answer.result().is_ok() && len > self.body_len_max() {
             answer.replace(self.too_large(len));
         }
+        answer.charge_bytes(len);
         let id = answer.request_id();
         let revision = self.read_revision.map(|read| answer.revision().unwrap_or(read));
         let mut answer = answer.complete();

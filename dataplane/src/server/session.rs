@@ -9,7 +9,8 @@
 //! 4. the size of the payload (`SRV-013`),
 //! 5. opcodes for nodes (`SRV-016`, `SRV-007` before login),
 //! 6. the payload's form (`TRN-007`, `TRN-008`, `TRN-012`),
-//! 7. the checks of the access layer, see [`vaylix_access`].
+//! 7. the temporary limit of the user (`SRV-012`),
+//! 8. the checks of the access layer, see [`vaylix_access`].
 //!
 //! Requests rejected by 1 to 3 do not count as requests handled.
 //!
@@ -28,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use vaylix_access::{
     Admission, AuditedResponse, AuthorizedRequest, Bucket, ClientContext, DeferredCommand, Gateway, Login,
-    Metric, Queued, RequestContext, SessionState, errors,
+    Metric, Queued, RequestContext, SessionState, Work, errors,
 };
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
@@ -209,7 +210,7 @@ impl Session {
             let reason = "pipelined requests are not supported inside transactions";
             return Action::Answer(context.refuse(WireError::StateViolation(reason).into()));
         }
-        let context = match self.take_token(context, Some(request.opcode), now) {
+        let mut context = match self.take_token(context, Some(request.opcode), now) {
             Ok(context) => context,
             Err(answer) => return Action::Answer(*answer),
         };
@@ -235,6 +236,11 @@ impl Session {
                 {
                     self.drop_transaction();
                 }
+                if self.gateway.is_limited(&self.client)
+                    && let Err(refusal) = self.charge(&command, request.payload.len(), &mut context)
+                {
+                    return Action::Answer(context.refuse(refusal));
+                }
                 let deferred = DeferredCommand { command, context };
                 if self.forwards && self.is_for_leader(&deferred.command) {
                     return Action::Forward(deferred);
@@ -243,6 +249,24 @@ impl Session {
             }
             Err(error) => Action::Answer(context.refuse_undecodable(error)),
         }
+    }
+
+    /// Charges a command to the limit of its user. The first command of a transaction decides for all of it: after a
+    /// refused MULTI, the commands behind it would be executed one by one.
+    #[cold]
+    fn charge(&self, command: &Command, len: usize, context: &mut RequestContext) -> Result<(), ErrorReply> {
+        let Self { gateway, client, .. } = self;
+        let charge = match (command, &self.transaction) {
+            (Command::Multi | Command::Discard, _) => return Ok(()),
+            (Command::Exec, _) => gateway.charge_commit(client),
+            (Command::Auth { .. }, _) | (_, None) => gateway.charge(client, Work::Command(command), len)?,
+            // Nothing of an aborted transaction is executed.
+            (_, Some(transaction)) if transaction.refusal().is_some() => return Ok(()),
+            (_, Some(transaction)) if transaction.is_empty() => gateway.charge(client, Work::Other, len)?,
+            (_, Some(_)) => gateway.charge_continuation(client, len)?,
+        };
+        context.set_charge(charge);
+        Ok(())
     }
 
     fn is_for_leader(&self, command: &Command) -> bool {

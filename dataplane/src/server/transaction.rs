@@ -99,6 +99,11 @@ impl<C> Transaction<C> {
         }
     }
 
+    /// Whether no command has been queued yet.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.accepted == 0
+    }
+
     /// The answer to EXEC, if the transaction is aborted.
     pub(crate) fn refusal(&self) -> Option<&ErrorReply> {
         self.aborted.as_ref().map(|aborted| &aborted.answer)

@@ -75,6 +75,7 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("VerifyAudit", Some("inspect")),
     ("ListSessions", Some("user_admin")),
     ("EndSessions", Some("user_admin")),
+    ("LimitUser", Some("admin")),
     ("GetMaintenanceMode", None),
     ("SetMaintenanceMode", Some("admin")),
     ("TakeSnapshot", Some("snapshot")),
@@ -264,6 +265,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "EndSessions" => {
             call!(access.end_sessions(EndSessionsRequest { user: name(), id: String::new(), local: false }))
         }
+        "LimitUser" => call!(access.limit_user(LimitUserRequest { name: name(), ..Default::default() })),
         "GetMaintenanceMode" => call!(maintenance.get_maintenance_mode(GetMaintenanceModeRequest {})),
         "SetMaintenanceMode" => {
             call!(maintenance.set_maintenance_mode(SetMaintenanceModeRequest { enabled: Some(false) }))

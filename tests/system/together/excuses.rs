@@ -116,6 +116,7 @@ const METHODS: &[Excuse] = &[
         ],
     ),
     ("it only limits new API tokens, and the steps need tokens that never expire", &["set_token_limit"]),
+    ("it only delays requests: the test `cluster` has that", &["limit_user"]),
     ("it only handles files of backups", &["delete_backup", "BACKUP_CONTENT"]),
     ("it only sets the time of the last backup, for the status and a metric", &["confirm_backup"]),
     ("it restores in a process of its own; a rebuild shows more", &["start_drill", "restore_prefix"]),

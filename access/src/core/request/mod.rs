@@ -43,6 +43,7 @@ use crate::core::auth::session::SessionView;
 use crate::core::convert::now_ms;
 use crate::core::latency::RequestClass;
 use crate::core::limits::AUDIT_WAIT_MAX;
+use crate::core::user_limit::Charge;
 use crate::core::{AuditDetails, CallError, Connection, Effects, Identity, Keys, Listener, errors};
 
 /// A client: where it connects from, and its current identity.
@@ -324,6 +325,7 @@ impl ClientContext {
             names: None,
             changes_audited_keys: false,
             has_changed: None,
+            charge: Charge::default(),
         })
     }
 }
@@ -392,6 +394,7 @@ struct Entry {
     changes_audited_keys: bool,
     /// Known for an executed write whose events name its keys.
     has_changed: Option<bool>,
+    charge: Charge,
 }
 
 /// The keys in the events of a request. Most requests have none.
@@ -424,6 +427,17 @@ impl RequestContext {
             entry.span = (!span.is_disabled()).then(|| Box::new(span));
         }
         self
+    }
+
+    /// Keeps the limit that has admitted the request, so that it can be charged for the response.
+    pub fn set_charge(&mut self, charge: Charge) {
+        if let Some(entry) = &mut self.0 {
+            entry.charge = charge;
+        }
+    }
+
+    pub(crate) fn charge(&self) -> Charge {
+        self.0.as_ref().map(|entry| entry.charge.clone()).unwrap_or_default()
     }
 
     pub(crate) fn request_id(&self) -> RequestId {
@@ -773,6 +787,14 @@ impl AuditedResponse {
     /// The content. Reading it does not prevent the audit events.
     pub fn result(&self) -> &Result<Reply, ErrorReply> {
         &self.result
+    }
+
+    /// Charges a response of `len` bytes to the limit that has admitted the request, if any.
+    #[inline]
+    pub fn charge_bytes(&self, len: usize) {
+        if let Some(entry) = &self.entry {
+            entry.charge.add_bytes(|| len);
+        }
     }
 
     /// Replaces the content, because it cannot be sent.

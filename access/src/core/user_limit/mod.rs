@@ -209,6 +209,12 @@ impl Gateway {
         Ok(Charge(Some(limit)))
     }
 
+    /// The limit that is charged for the response to a transaction whose commands were admitted.
+    #[must_use]
+    pub fn charge_commit(&self, client: &ClientContext) -> Charge {
+        Charge(self.user_limits.of_client(client))
+    }
+
     /// The limits in force on this node, by user name.
     #[must_use]
     pub fn user_limits(&self) -> Vec<UserLimitView> {
@@ -279,6 +285,7 @@ impl Caller {
             if limit.wait(work.etcd_bytes()).await {
                 return Ok(Charge(Some(limit)));
             }
+            self.client.totals().count_refusal();
             Err(limit.refusal())
         })
     }

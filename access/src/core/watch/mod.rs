@@ -47,6 +47,7 @@ use crate::core::convert::hex;
 use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::core::request::events::StreamAudit;
 use crate::core::request::{AuditedResponse, ClientInfo};
+use crate::core::user_limit::Charge;
 use crate::core::{ClientContext, Gateway, Identity, Keys, Metric, Policy, errors};
 
 pub(crate) use self::hub::Hub;
@@ -102,6 +103,8 @@ struct Watch {
     changes: u64,
     totals: Arc<UserTotals>,
     audit: StreamAudit,
+    /// The limit that is charged for the initial keys.
+    charge: Charge,
 }
 
 impl Gateway {
@@ -222,7 +225,8 @@ impl Watches {
             }
             let result = match &authorized.command {
                 Command::Watch { .. } => {
-                    self.begin(context.request_id(), context.stream_audit(), *authorized, context.arrival())
+                    let audit = context.stream_audit();
+                    self.begin(context.request_id(), audit, *authorized, context.arrival(), context.charge())
                         .await
                 }
                 Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
@@ -238,6 +242,7 @@ impl Watches {
         mut audit: StreamAudit,
         mut authorized: AuthorizedCommand,
         arrival: Option<Arrival>,
+        charge: Charge,
     ) -> Result<Reply, ErrorReply> {
         let Command::Watch { pattern, after, options } = &authorized.command else {
             return Err(errors::unavailable());
@@ -295,7 +300,7 @@ impl Watches {
         history.suspend(false);
         audit.update(&self.info, &self.gateway.audited_prefixes(), Keys::Matching(&pattern));
         let cursor = WatchCursor::new(options, self.has_absolute_expiry, pattern, slot, after, &self.gateway);
-        let watch = Watch { id, authorized, cursor, terminations, changes: 0, totals, audit };
+        let watch = Watch { id, authorized, cursor, terminations, changes: 0, totals, audit, charge };
         self.each.insert(self.last_tag, watch);
         self.info.set_watches(self.each.len());
         Ok(Reply::Ok)
@@ -454,6 +459,9 @@ impl Watch {
                 gateway.counters().add(Metric::WatchChanges, count);
                 self.changes += count;
             }
+            Push::State(keys) => self.charge.add_bytes(|| {
+                keys.iter().map(|key| key.key.len() + key.value.as_ref().map_or(0, |value| value.len())).sum()
+            }),
             Push::Resync(_) => gateway.counters().increment(Metric::WatchResyncs),
             _ => {}
         }

@@ -1,0 +1,40 @@
+//! Temporary limits on a user's request rate. Each member keeps its own, so the request goes to all of them.
+
+use std::time::Duration;
+
+use vaylix_access::{LimitChange, MemberStatus};
+use vaylix_admin_proto::v1::*;
+
+use crate::api::members::{EARLIER_RELEASE, ask_all};
+use crate::auth::{RequestAuth, header};
+use crate::error::{ApiError, Result};
+
+pub(crate) async fn limit(auth: RequestAuth, request: LimitUserRequest) -> Result<LimitUserResponse> {
+    let mut caller = auth.identify().await?;
+    let (per_second, duration) = match (request.requests_per_second, request.duration_ms) {
+        (None, 0) => (0, Duration::ZERO),
+        (None, _) => return Err(ApiError::field("requests_per_second", "is required with duration_ms")),
+        (Some(_), 0) => return Err(ApiError::field("duration_ms", "is required with requests_per_second")),
+        (Some(per_second), duration_ms) => (per_second, Duration::from_millis(duration_ms)),
+    };
+    let user = request.name.as_str().into();
+    let change = LimitChange { user, per_second, duration, is_user_checked: auth.is_forwarded() };
+    // This node goes first, so that no other member applies a request that this one refuses.
+    auth.access()?.users.limit(&mut caller, change).await?;
+
+    let own = caller.executor();
+    let mut node_names = vec![own.node_name];
+    let mut missing = Vec::new();
+    if !auth.is_forwarded() {
+        let question =
+            |member: &MemberStatus| (member.node.to_string() != own.node_id).then(|| request.clone());
+        let answers = ask_all(&auth, &caller, question).await?;
+        node_names.extend(answers.given.into_iter().map(|(member, _)| member.name));
+        missing = answers.missing;
+    }
+    for member in missing.iter_mut().filter(|member| member.reason == EARLIER_RELEASE) {
+        "it runs release 0.18 or earlier, which cannot limit users".clone_into(&mut member.reason);
+    }
+    node_names.sort();
+    Ok(LimitUserResponse { header: header(&caller), node_names, missing })
+}

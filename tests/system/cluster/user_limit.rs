@@ -1,0 +1,571 @@
+//! `vaylixctl user limit`: what it stops on each listener, and what it must never stop.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use vaylix_etcd_proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
+};
+use vaylix_proto::frame::Compression;
+use vaylix_proto::hello::{Capabilities, ClientHello};
+use vaylix_proto::text::{Line, parse_line};
+use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_testkit::cluster::node_name;
+use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::process::{Process, isolated};
+use vaylix_testkit::server::address_after;
+use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Server, control, ctl, grpc, http, skip};
+
+use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
+
+const LISTENERS: [&str; 4] = ["--etcd-port", "0", "--flags-port", "0"];
+
+/// At one request per second, a value of this size takes a minute to pay for.
+const LARGE_BYTES: usize = 1000 * 1024;
+
+/// A user who may read and write every key.
+struct App {
+    name: &'static str,
+    token: String,
+}
+
+impl App {
+    fn create(server: &Server, name: &'static str) -> Self {
+        let grants = ["read", "write"].map(|permission| json!({ "permission": permission, "pattern": "*" }));
+        let created = post(server, "/v1/applications", &json!({ "name": name, "grants": grants }));
+        Self { name, token: created["token"].as_str().unwrap().to_owned() }
+    }
+
+    fn connect(&self, server: &Server) -> Connection {
+        let offer = ClientHello {
+            desired_compression: Compression::None,
+            supported_capabilities: Capabilities::ALL
+                .union(Capabilities::REVISIONS)
+                .union(Capabilities::FORWARDING),
+            ..ClientHello::new("vaylix-test", "0")
+        };
+        let login = Command::Auth { user: self.name.into(), password: self.token.as_str().into() };
+        until("a login", || {
+            let mut connection = Connection::open_as(server.address(), &offer).ok()?;
+            connection.call(&login).ok()?.ok().map(|_| connection)
+        })
+    }
+
+    fn etcd(&self, server: &Server) -> Etcd {
+        Etcd::new(server, &self.token)
+    }
+
+    fn control(&self, server: &Server, method: &str, path: &str, body: &str) -> u16 {
+        control::call_with(server, Some(&format!("Bearer {}", self.token)), method, path, body).0
+    }
+
+    fn evaluate(&self, server: &Server) -> u16 {
+        let address = address_after(server.startup_log(), "feature flags listen on ").unwrap();
+        let login = [("x-api-key", &*self.token)];
+        http::request(address, "POST", "/ofrep/v1/evaluate/flags/a", &login, b"").unwrap().status
+    }
+
+    fn url(&self, cluster: &Cluster) -> String {
+        let addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
+        format!("vaylix://{}:{}@{}", self.name, self.token, addresses.join(","))
+    }
+}
+
+fn post(server: &Server, path: &str, body: &Value) -> Value {
+    until(path, || {
+        let (status, answer) = control::call(server, "POST", path, &body.to_string());
+        (status == 200).then_some(answer)
+    })
+}
+
+/// Also forgives the user's debt.
+fn limit(server: &Server, app: &App, per_second: u32) {
+    let body = json!({ "requestsPerSecond": per_second, "durationMs": 3_600_000 });
+    let answer = post(server, &format!("/v1/users/{}/limit", app.name), &body);
+    assert!(answer["missing"].as_array().is_none_or(Vec::is_empty), "{answer}");
+}
+
+fn call(connection: &mut Connection, line: &str) -> Result<Reply, ErrorReply> {
+    let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line}") };
+    connection.call(&command).unwrap()
+}
+
+fn is_limited(connection: &mut Connection, line: &str) -> bool {
+    call(connection, line).is_err_and(|refusal| &*refusal.code == "SRV-012")
+}
+
+fn grant(connection: &mut Connection, seconds: u64) -> u64 {
+    let Ok(Reply::Count(lease)) = call(connection, &format!("lease {seconds}")) else { panic!("no lease") };
+    lease
+}
+
+fn base64(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+#[test]
+fn a_pause_stops_one_user_on_every_listener_of_every_node_until_it_is_lifted() {
+    let cluster = Cluster::start(3, &LISTENERS);
+    let (leader, followers) = cluster.roles();
+    let servers: Vec<_> = (0..3).map(|node| cluster.server(node).unwrap()).collect();
+    let asked = servers[followers[0]];
+    post(servers[leader], "/v1/prefixes", &json!({ "prefix": "f/", "flags": "shop" }));
+    post(servers[leader], "/v1/flags", &json!({ "name": "a", "defaultVariant": "on" }));
+    let shop = App::create(servers[leader], "shop");
+    let pay = App::create(servers[leader], "pay");
+    let mut sessions: Vec<_> = servers.iter().map(|server| shop.connect(server)).collect();
+
+    let paused = ctl::run(asked, "user limit shop 0 --for 1h");
+    assert!(paused.stderr.contains("as Kubernetes does"), "{}", paused.stderr);
+    let nodes = [0, 1, 2].map(node_name).join(", ");
+    assert!(paused.ok().starts_with(&format!("shop is paused on {nodes}, until ")));
+    std::thread::scope(|scope| {
+        for (server, session) in servers.iter().zip(&mut sessions) {
+            assert!(is_limited(session, "get k") && is_limited(session, "set k v"));
+            assert!(is_limited(&mut shop.connect(server), "get k"), "a new login is paused too");
+            assert_eq!(shop.control(server, "PUT", "/v1/keys/k", r#"{"text":"v"}"#), 429);
+            assert_eq!(shop.control(server, "GET", "/v1/keys", ""), 429);
+            scope.spawn(|| assert_eq!(shop.evaluate(server), 429));
+            scope.spawn(|| {
+                let response = shop.etcd(server).post("kv/put", &json!({ "key": base64("k") }));
+                assert!(response.text().contains("etcdserver: too many requests"), "{}", response.text());
+                assert!(response.header("vaylix-reason").contains("paused"));
+            });
+
+            call(&mut pay.connect(server), "set other v").unwrap();
+            pay.etcd(server).put(b"other", "v").unwrap();
+            assert_eq!(pay.control(server, "GET", "/v1/keys", ""), 200);
+            assert_eq!(pay.evaluate(server), 200);
+        }
+    });
+    assert_eq!(cluster.nodes[leader].get("k"), Some(Reply::NotFound));
+    let activity = control::call(asked, "GET", "/v1/activity?user=shop", "").1;
+    for node in 0..3 {
+        let row = &activity["members"][node]["users"][0];
+        assert!(row["limit"].is_object() && row["refusals"] == "7", "{activity}");
+    }
+
+    assert_eq!(ctl::run(asked, "user limit shop off").ok().trim(), format!("shop is not limited on {nodes}"));
+    for (server, session) in servers.iter().zip(&mut sessions) {
+        call(session, "set k v").unwrap();
+        shop.etcd(server).put(b"k", "v").unwrap();
+        assert_eq!(shop.control(server, "GET", "/v1/keys", ""), 200);
+        assert_eq!(shop.evaluate(server), 200);
+    }
+    until("each node has audited both changes", || {
+        let events = ctl::run(asked, "audit list --type user_limit").ok();
+        let counts = ["user shop, 0 per second", "user shop, off"].map(|text| events.matches(text).count());
+        (counts == [3, 3]).then_some(())
+    });
+}
+
+#[test]
+fn a_paused_user_can_use_its_locks_and_do_nothing_else() {
+    let server = Server::start(&[]).unwrap();
+    let shop = App::create(&server, "shop");
+    let pay = App::create(&server, "pay");
+    let mut own = shop.connect(&server);
+    let mut other = pay.connect(&server);
+    let lease = grant(&mut own, 600);
+    let foreign = grant(&mut other, 600);
+    for line in ["lock theirs", "lock awaited"] {
+        call(&mut other, &format!("{line} lease {foreign}")).unwrap();
+    }
+    for line in
+        ["lock a", "lock b", "lock c", "lock d", "lock awaited", &format!("set large {}", "x".repeat(20_000))]
+    {
+        call(&mut own, &format!("{line} lease {lease}")).unwrap();
+    }
+    call(&mut own, "set data v").unwrap();
+    let token = control::call(&server, "GET", "/v1/keys", "").1["token"].as_str().unwrap().to_owned();
+    limit(&server, &shop, 0);
+
+    let work = [
+        "get data",
+        "get missing",
+        "get theirs",
+        "get large",
+        "show key data",
+        "show key theirs",
+        "mget a data",
+        "del a data",
+        "del data",
+        "set a v",
+        "range *",
+        "watch *",
+        "watch a*",
+        "lease 60",
+        &format!("lock new lease {lease}"),
+        &format!("set new v lease {lease}"),
+    ];
+    for line in work {
+        assert!(is_limited(&mut own, line), "{line}");
+    }
+    let txn = |then| Command::Txn { compares: Vec::new(), then, otherwise: Vec::new() };
+    let get = |key: &str| Command::Get { key: key.into() };
+    for steps in [vec![get("a"), get("data")], vec![get("a"), set_command("a", "v")], vec![get("a"); 5]] {
+        assert_eq!(&*own.call(&txn(steps)).unwrap().unwrap_err().code, "SRV-012");
+    }
+    call(&mut own, "multi").unwrap();
+    assert!(is_limited(&mut own, "get a"));
+    call(&mut own, "set data changed").unwrap();
+    assert_eq!(&*call(&mut own, "exec").unwrap_err().code, "SRV-100");
+    assert_eq!(call(&mut other, "get data"), Ok(Reply::Value("v".into())));
+    assert_eq!(shop.control(&server, "GET", "/v1/keys/data", ""), 429);
+    assert_eq!(shop.control(&server, "DELETE", "/v1/keys/data", ""), 429);
+
+    // The key is missing after a break, and may then be written by anyone.
+    ctl::run(&server, "lock break a --yes").ok();
+    assert_eq!(call(&mut own, "show key a"), Ok(Reply::NotFound));
+    call(&mut other, "set a v").unwrap();
+    for (method, path) in [("GET", "/v1/whoami"), ("GET", "/v1/keys/b"), ("DELETE", "/v1/keys/d")] {
+        assert_eq!(shop.control(&server, method, path, ""), 200, "{path}");
+    }
+    own.call(&txn(vec![get("b")])).unwrap().unwrap();
+    own.call(&Command::RegisterWriter { writer: 7 }).unwrap().unwrap();
+    let exempt = [
+        "ping",
+        "health",
+        "show key a",
+        "show key awaited",
+        "show key large",
+        "get b",
+        "del c",
+        &format!("renew {lease}"),
+        &format!("lock awaited lease {lease}"),
+        &format!("unlock b lease {lease}"),
+        &format!("drop lease {lease}"),
+    ];
+    for line in exempt {
+        assert!(call(&mut own, line).is_ok(), "{line}");
+    }
+    for line in ["watch awaited", &format!("watch * after {token}")] {
+        assert!(call(&mut shop.connect(&server), line).is_ok(), "{line}");
+    }
+}
+
+#[test]
+fn a_lock_that_was_broken_before_the_pause_can_still_be_checked() {
+    let server = Server::start(&[]).unwrap();
+    let shop = App::create(&server, "shop");
+    let mut own = shop.connect(&server);
+    call(&mut own, "set older v").unwrap();
+    let lease = grant(&mut own, 600);
+    call(&mut own, &format!("lock a lease {lease}")).unwrap();
+    ctl::run(&server, "lock break a --yes").ok();
+    call(&mut own, "set a v").unwrap();
+    limit(&server, &shop, 0);
+
+    assert!(is_limited(&mut own, "show key older"));
+    assert!(call(&mut own, "show key a").is_ok());
+    until("such reads run out", || is_limited(&mut own, "show key a").then_some(()));
+    until("the next check is allowed", || call(&mut own, "show key a").ok());
+}
+
+#[test]
+fn a_paused_etcd_client_can_use_its_locks_and_do_nothing_else() {
+    let server = Server::start(&LISTENERS).unwrap();
+    let shop = App::create(&server, "shop");
+    let etcd = shop.etcd(&server);
+    until("a write", || etcd.put(b"data/1", "v").ok());
+    for (id, name) in [(1, "job"), (2, "broken"), (3, "spare")] {
+        etcd.call("lease/grant", &json!({ "ID": id, "TTL": 600 }));
+        assert!(etcd.call("lock/lock", &json!({ "name": base64(name), "lease": id }))["key"].is_string());
+    }
+    limit(&server, &shop, 0);
+
+    let key = |name: &str| json!({ "key": base64(name) });
+    let folder = |name: &str, limit: u64| {
+        let (first, end) = (base64(&format!("{name}/")), base64(&format!("{name}0")));
+        json!({ "key": first, "range_end": end, "limit": limit, "sort_target": "CREATE", "sort_order": "DESCEND" })
+    };
+    let if_held = |step: Value| {
+        let is_held =
+            json!({ "key": base64("job/1"), "target": "CREATE", "result": "GREATER", "create_revision": 0 });
+        json!({ "compare": [is_held], "success": [step] })
+    };
+    let work = [
+        ("kv/range", key("data/1")),
+        ("kv/range", folder("data", 1)),
+        ("kv/range", folder("job", 0)),
+        ("kv/rangestream", key("data/1")),
+        ("kv/put", json!({ "key": base64("job/1"), "lease": 1 })),
+        ("kv/deleterange", key("data/1")),
+        ("kv/deleterange", json!({ "key": base64("job/1"), "range_end": base64("z") })),
+        ("kv/txn", if_held(json!({ "request_put": key("data/1") }))),
+        ("kv/txn", if_held(json!({ "request_range": key("data/1") }))),
+        ("kv/txn", if_held(json!({ "request_txn": { "success": [{ "request_put": key("data/1") }] } }))),
+        ("lock/unlock", key("data/1")),
+        ("lock/lock", json!({ "name": base64("new"), "lease": 1 })),
+        ("election/leader", json!({ "name": base64("data") })),
+        ("lease/grant", json!({ "TTL": 60 })),
+        ("lease/leases", json!({})),
+    ];
+    std::thread::scope(|scope| {
+        for (path, body) in &work {
+            let etcd = &etcd;
+            scope.spawn(move || {
+                let text = etcd.post(path, body).text();
+                assert!(text.contains("etcdserver: too many requests"), "{path} {body}: {text}");
+            });
+        }
+    });
+
+    ctl::run(&server, "lock break broken/2 --yes").ok();
+    let exempt = [
+        ("maintenance/status", json!({})),
+        ("lease/keepalive", json!({ "ID": 1 })),
+        ("lease/timetolive", json!({ "ID": 1, "keys": true })),
+        ("lease/timetolive", json!({ "ID": 2 })),
+        ("kv/range", key("job/1")),
+        ("kv/range", key("broken/2")),
+        ("kv/range", folder("job", 1)),
+        ("election/leader", json!({ "name": base64("job") })),
+        ("kv/txn", if_held(json!({ "request_delete_range": key("job/1") }))),
+        ("lock/unlock", key("spare/3")),
+        ("lease/revoke", json!({ "ID": 1 })),
+    ];
+    for (path, body) in exempt {
+        let answer = etcd.call(path, &body);
+        assert!(answer.get("result").unwrap_or(&answer)["header"].is_object(), "{path} {body}: {answer}");
+    }
+}
+
+#[test]
+fn waiting_calls_delay_neither_a_renewal_nor_another_user_on_their_connection() {
+    let server = Server::start(&LISTENERS).unwrap();
+    let shop = App::create(&server, "shop");
+    let pay = App::create(&server, "pay");
+    until("a lease", || {
+        shop.etcd(&server).call("lease/grant", &json!({ "ID": 1, "TTL": 600 })).get("ID").cloned()
+    });
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let channel = runtime.block_on(grpc::channel(server.etcd_address()));
+    let put = |app: &App| {
+        let message =
+            PutRequest { key: "k".into(), value: vec![0; 250 * 1024].into(), ..PutRequest::default() };
+        let request = grpc::with_metadata("token", &app.token, message);
+        let channel = channel.clone();
+        async move { grpc::unary::<PutResponse>(&channel, "/etcdserverpb.KV/Put", request).await.map(drop) }
+    };
+    let renew = async || {
+        let request =
+            grpc::with_metadata("token", &shop.token, tokio_stream::once(LeaseKeepAliveRequest { id: 1 }));
+        let mut stream =
+            grpc::streaming(&channel, "/etcdserverpb.Lease/LeaseKeepAlive", request).await.unwrap();
+        let response: LeaseKeepAliveResponse = stream.message().await.unwrap().unwrap();
+        response.ttl
+    };
+    // On a busy machine, the waiting calls may time out before the others are done.
+    until("calls that have waited succeed after the pause", || {
+        limit(&server, &shop, 0);
+        let mut calls = JoinSet::new();
+        runtime.block_on(async {
+            // Together they exceed the window of the connection.
+            for _ in 0..128 {
+                calls.spawn(put(&shop));
+            }
+            while calls.len() > 16 {
+                let refusal = calls.join_next().await.unwrap().unwrap().unwrap_err();
+                assert_eq!(refusal.message(), "etcdserver: too many requests");
+            }
+            assert_eq!(renew().await, 600);
+            put(&pay).await.unwrap();
+        });
+        post(&server, "/v1/users/shop/limit", &json!({}));
+        runtime.block_on(calls.join_all()).iter().all(Result::is_ok).then_some(())
+    });
+}
+
+#[test]
+fn large_messages_cost_more_and_only_the_node_of_the_client_charges() {
+    let cluster = Cluster::start(3, &LISTENERS);
+    let (leader, followers) = cluster.roles();
+    let [leader, follower] = [leader, followers[0]].map(|node| cluster.server(node).unwrap());
+    let shop = App::create(leader, "shop");
+    let large = "x".repeat(LARGE_BYTES);
+    let mut at_leader = shop.connect(leader);
+    let mut at_follower = shop.connect(follower);
+    at_leader.call(&set_command("large", large.clone())).unwrap().unwrap();
+
+    // A small request leaves the rest of the burst for the next one.
+    limit(leader, &shop, 2);
+    assert!(!is_limited(&mut at_leader, "get k") && !is_limited(&mut at_leader, "get k"));
+    let requests: [(&str, &dyn Fn()); 7] = [
+        ("GET", &|| drop(call(&mut shop.connect(leader), "get large").unwrap())),
+        ("SET", &|| drop(shop.connect(leader).call(&set_command("large", large.clone())).unwrap().unwrap())),
+        ("WATCH", &|| {
+            let mut watcher = shop.connect(leader);
+            call(&mut watcher, "watch *").unwrap();
+            watcher.receive_push().unwrap();
+        }),
+        ("Range", &|| {
+            assert_eq!(shop.etcd(leader).call("kv/range", &json!({ "key": base64("large") }))["count"], "1")
+        }),
+        ("Put", &|| drop(shop.etcd(leader).put(b"large", &large).unwrap())),
+        ("GetKey", &|| assert_eq!(shop.control(leader, "GET", "/v1/keys/large", ""), 200)),
+        ("PutKey", &|| assert_eq!(shop.control(leader, "PUT", "/v1/keys/large?raw", &large), 200)),
+    ];
+    for (name, request) in requests {
+        limit(leader, &shop, 2);
+        request();
+        assert!(is_limited(&mut at_leader, "get k"), "{name}");
+    }
+
+    until("a write over VTP2", || call(&mut at_follower, "set k v").ok());
+    shop.etcd(follower).put(b"k", "v").unwrap();
+    for (method, path, body) in [("PUT", "/v1/keys/k", r#"{"text":"v"}"#), ("GET", "/v1/flag-sets", "")] {
+        until(path, || (shop.control(follower, method, path, body) == 200).then_some(()));
+    }
+    assert!(is_limited(&mut at_leader, "get k"), "the leader would have refused all of them");
+}
+
+#[test]
+fn a_transaction_with_more_commands_than_the_rate_runs_and_is_charged() {
+    let server = Server::start(&[]).unwrap();
+    let shop = App::create(&server, "shop");
+    let mut session = shop.connect(&server);
+    limit(&server, &shop, 1);
+    for line in [&["multi"][..], &["incr n"; 60], &["exec"]].concat() {
+        call(&mut session, line).unwrap();
+    }
+    assert!(is_limited(&mut session, "get n"));
+}
+
+#[test]
+fn a_paused_rust_client_keeps_its_locks_through_a_failover_and_notices_a_break() {
+    const TTL: Duration = Duration::from_secs(5);
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    let leader = cluster.leader();
+    let shop = App::create(cluster.server(leader).unwrap(), "shop");
+    let pay = App::create(cluster.server(leader).unwrap(), "pay");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let [db, other] =
+        [&shop, &pay].map(|app| runtime.block_on(vaylix_client::connect(&app.url(&cluster))).unwrap());
+    let (broken, released, mut watch) = runtime.block_on(async {
+        let mut watch = db.watch_matching("news");
+        watch.next().await.unwrap();
+        (db.lock("broken").ttl(TTL).await.unwrap(), db.lock("released").ttl(TTL).await.unwrap(), watch)
+    });
+    let waiter = runtime.spawn(other.lock("broken").into_future());
+
+    limit(cluster.server(leader).unwrap(), &shop, 0);
+    for _ in 0..8 {
+        let db = db.clone();
+        runtime.spawn(async move {
+            loop {
+                let (read, written) = tokio::join!(db.entry("data"), db.set("data", "v"));
+                assert!(read.is_err() && written.is_err());
+            }
+        });
+    }
+    cluster.kill(leader);
+    let survivor = cluster.server(cluster.leader()).unwrap();
+    let mut session = pay.connect(survivor);
+    let unrenewed = grant(&mut session, TTL.as_secs() + 1);
+    call(&mut session, &format!("lock clock lease {unrenewed}")).unwrap();
+    until("a longer lease has expired", || {
+        (call(&mut session, "get clock") == Ok(Reply::NotFound)).then_some(())
+    });
+    assert!(!broken.lease().is_lost() && !released.lease().is_lost() && !waiter.is_finished());
+    assert_eq!(call(&mut session, "get data"), Ok(Reply::NotFound));
+
+    call(&mut session, "set news v").unwrap();
+    ctl::run(survivor, "lock break broken --yes").ok();
+    let finish = async {
+        let _next = waiter.await.unwrap().unwrap();
+        broken.lost().await;
+        assert!(!broken.lease().is_lost(), "the check has noticed it");
+        released.release().await.unwrap();
+        while !matches!(watch.next().await.unwrap(), vaylix_client::Event::Changed(_)) {}
+    };
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, finish).await }).unwrap();
+    assert_eq!(call(&mut session, "get released"), Ok(Reply::NotFound));
+}
+
+#[test]
+fn a_limit_ends_by_itself_and_a_mistake_limits_nobody() {
+    let server = Server::start(&[]).unwrap();
+    let shop = App::create(&server, "shop");
+    let mut session = shop.connect(&server);
+    ctl::run(&server, "user limit shop 0").failed(2, "--for");
+    ctl::run(&server, "user limit shop off --for 1h").failed(2, "--for");
+    ctl::run(&server, "user limit shop 0 --for 60").failed(2, "unit");
+    ctl::run(&server, "user limit shop 0 --for 8d").failed(1, "at most 7 days");
+    for rest in ["0 --for 1h", "off"] {
+        ctl::run(&server, &format!("user limit shpo {rest}")).failed(1, "user not found");
+    }
+    for body in [r#"{"requestsPerSecond":5}"#, r#"{"durationMs":5000}"#] {
+        assert_eq!(control::call(&server, "POST", "/v1/users/shop/limit", body).0, 400);
+    }
+    assert!(!is_limited(&mut session, "get k"));
+
+    limit(&server, &shop, 0);
+    assert!(is_limited(&mut session, "get k"));
+    ctl::run(&server, "user limit shop 0 --for 1s").ok();
+    until("the end of the limit", || call(&mut session, "get k").ok());
+}
+
+#[test]
+fn a_paused_administrator_lifts_the_limit_without_a_quorum() {
+    let mut cluster = Cluster::start(3, &[]);
+    let (leader, followers) = cluster.roles();
+    let mut session = cluster.nodes[followers[0]].login();
+    ctl::run(cluster.server(followers[0]).unwrap(), "user limit vaylix 0 --for 1h").ok();
+    assert!(is_limited(&mut session, "info"));
+    cluster.kill(leader);
+    cluster.kill(followers[1]);
+
+    let lifted = ctl::run(cluster.server(followers[0]).unwrap(), "user limit vaylix off");
+    lifted.fails(3, &[&format!("node {} is missing", node_name(leader))]);
+    assert!(!is_limited(&mut session, "info"));
+}
+
+#[test]
+fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
+    let Some(releases) = std::env::var_os("VAYLIX_RELEASED_PROGRAMS") else {
+        return skip::report("VAYLIX_RELEASED_PROGRAMS is missing");
+    };
+    let programs = Path::new(&releases).join("0.18");
+    let mut cluster = Cluster::start(3, &[]);
+    let (leader, followers) = cluster.roles();
+    let old = followers[0];
+    cluster.kill(old);
+    cluster.use_program(old, Some(&programs.join("vaylix")));
+    cluster.start_node(old).unwrap();
+    let server = cluster.server(leader).unwrap();
+    let shop = App::create(server, "shop");
+    let mut client = isolated(programs.join("vaylix-client"));
+    client.args([
+        "--url",
+        &shop.url(&cluster),
+        "lock",
+        "job",
+        "--ttl",
+        "5",
+        "--",
+        "sh",
+        "-c",
+        "echo held; read line",
+    ]);
+    client.stdin(Stdio::piped());
+    let mut holder = Process::spawn(client).unwrap();
+    while holder.next_line().unwrap().unwrap() != "held" {}
+    let _open_input = holder.take_stdin();
+
+    let mut at_old = shop.connect(cluster.server(old).unwrap());
+    let reason = format!("node {} is missing: it runs release 0.18 or earlier", node_name(old));
+    ctl::run(server, "user limit shop 0 --for 1h").fails(3, &[&reason]);
+    ctl::run(cluster.server(old).unwrap(), "user limit shop off").failed(1, "earlier release");
+    assert!(is_limited(&mut shop.connect(server), "set k v"));
+    call(&mut at_old, "set k v").unwrap();
+
+    ctl::run(server, "lock break job --yes").ok();
+    assert!(!holder.wait().unwrap().success());
+}
