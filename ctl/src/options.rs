@@ -254,16 +254,18 @@ pub(crate) enum Command {
     /// Read and verify the audit logs
     #[command(subcommand)]
     Audit(AuditVerb),
-    /// Show a live dashboard of all endpoints
+    /// Show a live dashboard of the nodes and their busiest users
     #[command(
-        after_help = "LAG is the number of log entries that a node knows about but has not yet applied. \
-                      The command fails only if every endpoint is unreachable or rejects the credentials."
+        after_help = "LAG is the number of log entries that a node knows about but has not yet applied. SYNC-P99 and \
+                      PAUSE cover the last 10 seconds. LINK is the round trip from the leader. NOTE names a slow disk, \
+                      a slow link or a paused process.\n\n\
+                      Users are listed busiest first. OTHER includes logins, CHANGES are sent to watches, and a BUSY of \
+                      100% is one thread. Without the inspect permission, you see only yourself. Clients \
+                      without a login count as the user anonymous.\n\n\
+                      The command fails if every endpoint is unreachable or rejects the credentials. With --once, \
+                      --details and --of-user also exit with status 3 if a member is missing from the output."
     )]
-    Top {
-        /// Print once and exit
-        #[arg(long)]
-        once: bool,
-    },
+    Top(TopOptions),
     /// Manage connection contexts
     #[command(subcommand)]
     Context(ContextVerb),
@@ -347,6 +349,19 @@ pub(crate) enum MaintenanceAction {
     Status,
     On,
     Off,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TopOptions {
+    /// Print the table of endpoints once and exit
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// With --once, also print what the live view adds: other members, links, pauses and users (takes 2 seconds)
+    #[arg(long, conflicts_with = "of_user")]
+    pub(crate) details: bool,
+    /// Show this user's busiest keys and addresses of the last 10 seconds
+    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) of_user: Option<String>,
 }
 
 /// The commands that change the membership.

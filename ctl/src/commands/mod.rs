@@ -349,7 +349,7 @@ async fn dispatch(
         Command::Whoami => access::whoami(session).await,
         Command::Session(verb) => access::session(session, verb).await,
         Command::Audit(verb) => audit::run(session, verb).await,
-        Command::Top { once } => top::run(session, login, *once).await,
+        Command::Top(top) => top::run(session, login, top).await,
         Command::Context(ContextVerb::Export) => context_transfer::export(session, settings).await,
         // It reads its files before it opens a session.
         Command::Access(_) => Ok(()),

@@ -1,41 +1,24 @@
-//! The dashboard of all endpoints.
+//! Polls the status of each endpoint.
 
-use std::cell::RefCell;
 use std::future::Future as _;
 use std::task::Poll;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::sync::Notify;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
-use super::Session;
-use super::cluster::{get_status, leader, role};
+use super::{REFRESH_INTERVAL, SharedDashboard};
 use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint};
-use crate::output::{Ui, write};
 use crate::password_file::PasswordFile;
-use crate::render::table::table;
-use crate::render::{bytes, time, yes_or_no};
 use crate::settings::Login;
 
-/// Interval of redrawing.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which an endpoint is shown as unreachable.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Escape sequences: cursor to the upper left corner, clear the rest of the line, clear the rest of the screen.
-const HOME: &str = "\u{1b}[H";
-const CLEAR_LINE: &str = "\u{1b}[K";
-const CLEAR_REST: &str = "\u{1b}[J";
-const CLEAR_ALL: &str = "\u{1b}[2J";
-
-const HEADS: [&str; 11] =
-    ["ENDPOINT", "NODE", "ROLE", "READY", "TERM", "LEADER", "APPLIED", "LAG", "SYNC-P99", "LOG", "NOTE"];
-
 /// An endpoint that is polled.
-struct MonitoredEndpoint {
+pub(super) struct MonitoredEndpoint {
     address: String,
     client: Client,
     /// What is exchanged for the token of a login; none with a client certificate or a bearer token.
@@ -47,71 +30,32 @@ struct MonitoredEndpoint {
 
 /// The last result of an endpoint.
 #[derive(Default, Serialize)]
-struct EndpointStatus {
-    endpoint: String,
+pub(super) struct EndpointStatus {
+    pub(super) endpoint: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    answer: Option<GetStatusResponse>,
+    pub(super) answer: Option<GetStatusResponse>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
+    pub(super) problem: Option<String>,
     /// The error, if it could not be reached.
     #[serde(skip)]
     failure: Option<FailedEndpoint>,
+    /// A client for further requests, if the endpoint has accepted the login.
+    #[serde(skip)]
+    pub(super) client: Option<Client>,
 }
 
 impl EndpointStatus {
-    fn pending(endpoint: String) -> Self {
+    pub(super) fn pending(endpoint: String) -> Self {
         Self { endpoint, ..Self::default() }
     }
 
-    fn is_pending(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.answer.is_none() && self.problem.is_none()
     }
 }
 
-/// The results of all endpoints.
-#[derive(Serialize)]
-struct Dashboard {
-    endpoints: Vec<EndpointStatus>,
-}
-
-/// The shared results: the polling tasks write them, the display reads them.
-struct SharedDashboard {
-    dashboard: RefCell<Dashboard>,
-    changed: Notify,
-}
-
-pub(super) async fn run(mut session: Session, login: Option<&Login>, once: bool) -> Result<(), Error> {
-    let password_file = session.client.password_file.take_if(|_| login.is_some());
-    let monitor = |address: &String| MonitoredEndpoint {
-        address: address.clone(),
-        client: session.client.for_endpoint(address),
-        login: login.cloned(),
-        password_file: password_file.clone(),
-        has_token: false,
-    };
-    let mut monitored: Vec<_> = session.client.endpoints().iter().map(monitor).collect();
-    let endpoints = session.client.endpoints().iter().cloned().map(EndpointStatus::pending).collect();
-    let shared = SharedDashboard { dashboard: RefCell::new(Dashboard { endpoints }), changed: Notify::new() };
-    let can_redraw = session.ui.can_redraw() && !once;
-    let result = tokio::select! {
-        // If all endpoints refuse the login, that is a failure, even if all results have been shown.
-        biased;
-        refusal = poll_all(&mut monitored, &shared) => Err(refusal),
-        result = show(&shared, session.ui, once) => result,
-        stopped = tokio::signal::ctrl_c() => match stopped {
-            // On the line after the `^C` of the terminal.
-            Ok(()) if can_redraw => write("\n"),
-            stopped => stopped.map_err(Error::from),
-        },
-    };
-    for endpoint in &mut monitored {
-        endpoint.log_out().await;
-    }
-    result
-}
-
 /// A failure if no endpoint returned its status.
-fn check_any_answered(endpoints: &[EndpointStatus]) -> Result<(), Error> {
+pub(super) fn check_any_answered(endpoints: &[EndpointStatus]) -> Result<(), Error> {
     if endpoints.iter().any(|entry| entry.answer.is_some()) {
         return Ok(());
     }
@@ -120,42 +64,8 @@ fn check_any_answered(endpoints: &[EndpointStatus]) -> Result<(), Error> {
     Err(failures.map_or(Error::Negative, Error::Unreachable))
 }
 
-async fn show(shared: &SharedDashboard, ui: Ui, once: bool) -> Result<(), Error> {
-    let all_answered = async {
-        while shared.dashboard.borrow().endpoints.iter().any(EndpointStatus::is_pending) {
-            shared.changed.notified().await;
-        }
-    };
-    if once {
-        all_answered.await;
-        let dashboard = shared.dashboard.borrow();
-        ui.show(&*dashboard, &dashboard_table(&dashboard))?;
-        return check_any_answered(&dashboard.endpoints);
-    }
-    // A slow endpoint does not delay the display of the others.
-    let _ = tokio::time::timeout(REFRESH_INTERVAL, all_answered).await;
-    if ui.can_redraw() {
-        write(CLEAR_ALL)?;
-    }
-    loop {
-        let table = dashboard_table(&shared.dashboard.borrow());
-        if ui.can_redraw() {
-            let mut text = HOME.to_owned();
-            let now = time::timestamp(time::now_ms());
-            for line in [&*now, ""].into_iter().chain(table.lines()) {
-                text.extend([line, CLEAR_LINE, "\n"]);
-            }
-            text.push_str(CLEAR_REST);
-            write(&text)?;
-        } else {
-            ui.show_next(&*shared.dashboard.borrow(), &table)?;
-        }
-        tokio::time::sleep(REFRESH_INTERVAL).await;
-    }
-}
-
 /// Polls all endpoints concurrently. Ends when all of them refuse the login, with the last error.
-async fn poll_all(monitored: &mut [MonitoredEndpoint], shared: &SharedDashboard) -> Error {
+pub(super) async fn poll_all(monitored: &mut [MonitoredEndpoint], shared: &SharedDashboard) -> Error {
     let polls =
         monitored.iter_mut().enumerate().map(|(index, endpoint)| Box::pin(endpoint.watch(index, shared)));
     let mut polls: Vec<_> = polls.collect();
@@ -177,13 +87,31 @@ async fn poll_all(monitored: &mut [MonitoredEndpoint], shared: &SharedDashboard)
 }
 
 impl MonitoredEndpoint {
+    pub(super) fn new(
+        address: &str,
+        client: &Client,
+        login: Option<&Login>,
+        password_file: Option<PasswordFile>,
+    ) -> Self {
+        Self {
+            address: address.to_owned(),
+            client: client.for_endpoint(address),
+            login: login.cloned(),
+            password_file,
+            has_token: false,
+        }
+    }
+
     /// Polls until the login is refused: more attempts would cause a lockout.
     async fn watch(&mut self, index: usize, shared: &SharedDashboard) -> Error {
         loop {
             let result = tokio::time::timeout(ANSWER_TIME_MAX, self.status()).await;
             let (mut status, mut refusal) = (EndpointStatus::pending(self.address.clone()), None);
             match result {
-                Ok(Ok(answer)) => status.answer = Some(answer),
+                Ok(Ok(answer)) => {
+                    status.answer = Some(answer);
+                    status.client = Some(self.client.clone());
+                }
                 // There is only one endpoint, and the row contains its name already.
                 Ok(Err(Error::Unreachable(mut failures))) => {
                     status.failure = failures.pop();
@@ -192,6 +120,8 @@ impl MonitoredEndpoint {
                 Ok(Err(error)) if self.renew_login_after(&error) => continue,
                 Ok(Err(error)) => {
                     status.problem = Some(error.to_string());
+                    // Users may see their own activity without the permission for the status.
+                    status.client = error.is(Code::PermissionDenied).then(|| self.client.clone());
                     refusal = Some(error).filter(|error| error.is(Code::AuthenticationFailed));
                 }
                 Err(_) => {
@@ -204,7 +134,7 @@ impl MonitoredEndpoint {
                 self.client.disconnect();
             }
             shared.dashboard.borrow_mut().endpoints[index] = status;
-            shared.changed.notify_one();
+            shared.changed.notify_waiters();
             if let Some(refusal) = refusal {
                 return refusal;
             }
@@ -221,7 +151,7 @@ impl MonitoredEndpoint {
     }
 
     /// Ends the token. It would also expire, but the number of tokens per user is limited.
-    async fn log_out(&mut self) {
+    pub(super) async fn log_out(&mut self) {
         if self.has_token {
             let logout = self.client.call(Kind::CHANGE, LogoutRequest {});
             // If the server does not answer, the token is left to expire.
@@ -250,42 +180,12 @@ impl MonitoredEndpoint {
     }
 }
 
+async fn get_status(client: &mut Client) -> Result<GetStatusResponse, Error> {
+    client.call(Kind::READ, GetStatusRequest { with_recent_delays: true, ..Default::default() }).await
+}
+
 /// The error of an endpoint in the table.
 fn failure_text(failure: &FailedEndpoint) -> String {
     let what = if failure.is_tls_error { "TLS failed" } else { "unreachable" };
     format!("{what}: {}", failure.reason)
-}
-
-fn dashboard_table(dashboard: &Dashboard) -> String {
-    table(&HEADS, dashboard.endpoints.iter().map(row))
-}
-
-fn row(entry: &EndpointStatus) -> Vec<String> {
-    let Some(answer) = &entry.answer else {
-        let (unknown, problem) = (vec!["-".to_owned(); HEADS.len() - 2], entry.problem.clone());
-        return [vec![entry.endpoint.clone()], unknown, vec![problem.unwrap_or_default()]].concat();
-    };
-    let header = answer.header.clone().unwrap_or_default();
-    let status = answer.status.clone().unwrap_or_default();
-    let wal = status.wal.clone().unwrap_or_default();
-    let lag = status.last_index.max(status.committed_index).saturating_sub(status.applied_index);
-    let notes = [
-        (!status.ready, &*status.reason),
-        (status.draining, "draining"),
-        (status.maintenance_mode, "maintenance"),
-    ];
-    let notes: Vec<_> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
-    vec![
-        entry.endpoint.clone(),
-        header.node_name,
-        role(&status),
-        yes_or_no(status.ready),
-        status.term.to_string(),
-        leader(&status),
-        status.applied_index.to_string(),
-        lag.to_string(),
-        format!("{} us", wal.sync_p99_us),
-        bytes(wal.size_bytes),
-        notes.join(", "),
-    ]
 }

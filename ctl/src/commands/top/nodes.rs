@@ -1,0 +1,333 @@
+//! The table of nodes, whose notes name a paused process, a slow disk or a slow link.
+//!
+//! One fault disturbs several measurements. A note goes only to the node that explains them:
+//!
+//! - A pause also lengthens the syncs and heartbeats that it interrupts, so these say nothing about a paused node.
+//! - If the links to all followers are bad, the fault is at the leader's end.
+
+use vaylix_admin_proto::v1::*;
+
+use super::endpoints::EndpointStatus;
+use super::report::ClusterReport;
+use crate::commands::cluster::{leader, role};
+use crate::render::table::table;
+use crate::render::{bytes, yes_or_no};
+
+/// The shortest pause that gets a note: the default election timeout.
+const PAUSE_MIN_MS: u64 = 500;
+/// Healthy disks have an occasional slow sync.
+const SLOW_SYNCS_MIN: u64 = 3;
+const SLOW_ROUND_TRIP_MIN_US: u64 = 100_000;
+const UNANSWERED_MIN_MS: u64 = 1_000;
+
+const COMMON_HEADS: [&str; 10] =
+    ["ENDPOINT", "NODE", "ROLE", "READY", "TERM", "LEADER", "APPLIED", "LAG", "SYNC-P99", "LOG"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// The columns and units that scripts rely on.
+    Plain,
+    /// With LINK and PAUSE.
+    Detailed,
+}
+
+/// One row: an endpoint, or a member that is known only from the report.
+#[derive(Default)]
+struct Node<'a> {
+    endpoint: Option<&'a str>,
+    id: &'a str,
+    name: Option<&'a str>,
+    answer: Option<&'a GetStatusResponse>,
+    /// Why there is no answer.
+    problem: Option<&'a str>,
+}
+
+impl<'a> Node<'a> {
+    fn of_answer(answer: &'a GetStatusResponse) -> Self {
+        let name = answer.header.as_ref().map(|header| &*header.node_name);
+        Self { id: node_id(answer), name, answer: Some(answer), ..Self::default() }
+    }
+
+    fn of_endpoint(entry: &'a EndpointStatus) -> Self {
+        let node = entry.answer.as_ref().map(Self::of_answer).unwrap_or_default();
+        Self { endpoint: Some(&entry.endpoint), problem: entry.problem.as_deref(), ..node }
+    }
+
+    fn of_missing(member: &'a MissingMember) -> Self {
+        Self {
+            id: &member.node_id,
+            name: Some(&member.node_name),
+            problem: Some(&member.reason),
+            ..Self::default()
+        }
+    }
+
+    fn status(&self) -> Option<&'a NodeStatus> {
+        self.answer?.status.as_ref()
+    }
+
+    fn delays(&self) -> Option<&'a RecentDelays> {
+        delays(self.answer?)
+    }
+
+    fn is_paused(&self) -> bool {
+        self.delays().is_some_and(|delays| delays.pause_ms >= PAUSE_MIN_MS)
+    }
+}
+
+pub(super) fn node_id(answer: &GetStatusResponse) -> &str {
+    answer.header.as_ref().map_or("", |header| &header.node_id)
+}
+
+/// `None` from release 0.18 and earlier.
+pub(super) fn delays(answer: &GetStatusResponse) -> Option<&RecentDelays> {
+    answer.status.as_ref()?.recent_delays.as_ref()
+}
+
+pub(super) fn plain_table(endpoints: &[EndpointStatus]) -> String {
+    render(&Vec::from_iter(endpoints.iter().map(Node::of_endpoint)), Layout::Plain)
+}
+
+/// The endpoints, followed by the other members. Without a node that reports its delays, it is the plain table.
+pub(super) fn detailed_table(endpoints: &[EndpointStatus], report: Option<&ClusterReport>) -> String {
+    let mut nodes: Vec<_> = endpoints.iter().map(Node::of_endpoint).collect();
+    let answered = report.iter().flat_map(|report| &report.other_members).map(Node::of_answer);
+    let missing = report.iter().flat_map(|report| &report.missing).map(Node::of_missing);
+    for member in answered.chain(missing) {
+        if nodes.iter().all(|node| node.id != member.id) {
+            nodes.push(member);
+        }
+    }
+    let has_delays = nodes.iter().any(|node| node.delays().is_some());
+    render(&nodes, if has_delays { Layout::Detailed } else { Layout::Plain })
+}
+
+fn render(nodes: &[Node<'_>], layout: Layout) -> String {
+    let mut heads = COMMON_HEADS.to_vec();
+    if layout == Layout::Detailed {
+        heads.extend(["LINK", "PAUSE"]);
+    }
+    heads.push("NOTE");
+    let links = Links::among(nodes);
+    table(&heads, nodes.iter().map(|node| row(node, &links, layout)))
+}
+
+fn row(node: &Node<'_>, links: &Links<'_>, layout: Layout) -> Vec<String> {
+    let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
+    let mut cells = Vec::from([node.endpoint, node.name].map(|text| text.unwrap_or("-").to_owned()));
+    cells.extend(node.status().into_iter().flat_map(|status| status_cells(status, layout)));
+    cells.resize(COMMON_HEADS.len(), "-".to_owned());
+    if layout == Layout::Detailed {
+        cells.push(or_dash(links.to(node).and_then(|link| link.round_trip_us).map(duration)));
+        cells.push(or_dash(node.delays().map(|delays| duration_of_ms(delays.pause_ms))));
+    }
+    cells.push(notes(node, links).join(", "));
+    cells
+}
+
+fn status_cells(status: &NodeStatus, layout: Layout) -> [String; 8] {
+    let wal = status.wal.clone().unwrap_or_default();
+    let lag = status.last_index.max(status.committed_index).saturating_sub(status.applied_index);
+    let sync_p99 = match (&status.recent_delays, layout) {
+        (Some(delays), Layout::Plain) => format!("{} us", delays.sync_p99_us.unwrap_or(0)),
+        (None, Layout::Plain) => format!("{} us", wal.sync_p99_us),
+        (Some(delays), Layout::Detailed) => delays.sync_p99_us.map_or("-".to_owned(), duration),
+        (None, Layout::Detailed) => format!("{} since startup", duration(wal.sync_p99_us)),
+    };
+    [
+        role(status),
+        yes_or_no(status.ready),
+        status.term.to_string(),
+        leader(status),
+        status.applied_index.to_string(),
+        lag.to_string(),
+        sync_p99,
+        bytes(wal.size_bytes),
+    ]
+}
+
+fn notes(node: &Node<'_>, links: &Links<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Some(status) = node.status() {
+        let states = [
+            (!status.ready, &*status.reason),
+            (status.draining, "draining"),
+            (status.maintenance_mode, "maintenance"),
+        ];
+        notes.extend(states.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
+    }
+    match node.delays() {
+        Some(delays) if node.is_paused() => {
+            notes.push(format!("process paused for {}", duration_of_ms(delays.pause_ms)))
+        }
+        Some(delays) if delays.slow_sync_count >= SLOW_SYNCS_MIN => notes.push("slow disk".to_owned()),
+        _ => {}
+    }
+    notes.extend(links.note(node));
+    notes.extend(node.problem.map(str::to_owned));
+    notes
+}
+
+/// What the leader of the highest term knows about its links.
+#[derive(Default)]
+struct Links<'a> {
+    leader_id: &'a str,
+    links: &'a [MemberLink],
+    is_leader_paused: bool,
+    is_fault_at_leader: bool,
+}
+
+impl<'a> Links<'a> {
+    fn among(nodes: &[Node<'a>]) -> Self {
+        let leaders =
+            nodes.iter().filter(|node| node.status().is_some_and(|status| status.role() == Role::Leader));
+        let Some(leader) = leaders.max_by_key(|node| node.status().map(|status| status.term)) else {
+            return Self::default();
+        };
+        let links = leader.delays().map_or(&[][..], |delays| &delays.links);
+
+        // A follower that is down or paused does not answer on a good link either.
+        let is_running =
+            |id: &str| nodes.iter().any(|node| node.id == id && node.answer.is_some() && !node.is_paused());
+        let is_bad = |link: &MemberLink| is_slow(link) || is_unanswered(link) && is_running(&link.node_id);
+        let is_fault_at_leader = links.len() > 1 && links.iter().all(is_bad);
+        Self { leader_id: leader.id, links, is_leader_paused: leader.is_paused(), is_fault_at_leader }
+    }
+
+    fn to(&self, node: &Node<'_>) -> Option<&'a MemberLink> {
+        self.links.iter().find(|link| link.node_id == node.id)
+    }
+
+    fn note(&self, node: &Node<'_>) -> Option<String> {
+        if self.is_leader_paused || node.is_paused() {
+            return None;
+        }
+        if self.is_fault_at_leader {
+            let is_any_slow = self.links.iter().any(is_slow);
+            let note = if is_any_slow { "slow links to all followers" } else { "no follower answers" };
+            return (node.id == self.leader_id).then(|| note.to_owned());
+        }
+        let link = self.to(node)?;
+        if is_unanswered(link) {
+            return Some(format!("no answer to the leader for {}", duration_of_ms(link.unanswered_ms)));
+        }
+        is_slow(link).then(|| "slow link".to_owned())
+    }
+}
+
+fn is_slow(link: &MemberLink) -> bool {
+    link.round_trip_us.is_some_and(|round_trip_us| round_trip_us >= SLOW_ROUND_TRIP_MIN_US)
+}
+
+/// Whether a response is overdue, even for a slow link.
+fn is_unanswered(link: &MemberLink) -> bool {
+    link.unanswered_ms >= UNANSWERED_MIN_MS + link.round_trip_us.unwrap_or(0) / 1000
+}
+
+fn duration(microseconds: u64) -> String {
+    match microseconds {
+        0 => "0 ms".to_owned(),
+        1..1_000 => format!("{microseconds} us"),
+        1_000..1_000_000 => format!("{} ms", microseconds / 1_000),
+        _ => format!("{:.1} s", microseconds as f64 / 1e6),
+    }
+}
+
+fn duration_of_ms(milliseconds: u64) -> String {
+    duration(milliseconds.saturating_mul(1_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: (u64, u64) = (1, 0);
+    const SLOW: (u64, u64) = (300, 200);
+    const SILENT: (u64, u64) = (1, 2_000);
+
+    /// The leader n1, and its followers n2 and n3. A link is its round trip and its time without an answer, in ms.
+    fn cluster(links: [(u64, u64); 2]) -> Vec<GetStatusResponse> {
+        let answer = |name: &str, role: Role, links| GetStatusResponse {
+            header: Some(ResponseHeader {
+                node_id: name.to_owned(),
+                node_name: name.to_owned(),
+                ..Default::default()
+            }),
+            status: Some(NodeStatus {
+                role: role.into(),
+                ready: true,
+                wal: Some(WalStatus { sync_p99_us: 900_000, ..WalStatus::default() }),
+                recent_delays: Some(RecentDelays { links, ..RecentDelays::default() }),
+                ..NodeStatus::default()
+            }),
+            ..GetStatusResponse::default()
+        };
+        let link = |(name, (round_trip_ms, unanswered_ms)): (&str, (u64, u64))| MemberLink {
+            node_id: name.to_owned(),
+            round_trip_us: Some(round_trip_ms * 1000),
+            unanswered_ms,
+        };
+        vec![
+            answer("n1", Role::Leader, ["n2", "n3"].into_iter().zip(links).map(link).collect()),
+            answer("n2", Role::Follower, Vec::new()),
+            answer("n3", Role::Follower, Vec::new()),
+        ]
+    }
+
+    fn delayed(
+        mut answers: Vec<GetStatusResponse>,
+        node: usize,
+        slow_syncs: u64,
+        pause_ms: u64,
+    ) -> Vec<GetStatusResponse> {
+        let delays = answers[node].status.as_mut().unwrap().recent_delays.as_mut().unwrap();
+        delays.slow_sync_count = slow_syncs;
+        delays.pause_ms = pause_ms;
+        answers
+    }
+
+    fn notes_of(answers: &[GetStatusResponse]) -> Vec<String> {
+        let nodes: Vec<_> = answers.iter().map(Node::of_answer).collect();
+        let links = Links::among(&nodes);
+        nodes.iter().map(|node| notes(node, &links).join(", ")).collect()
+    }
+
+    #[test]
+    fn a_bad_link_is_noted_at_the_end_that_explains_it() {
+        for (links, expected) in [
+            ([GOOD, GOOD], ["", "", ""]),
+            ([GOOD, SLOW], ["", "", "slow link"]),
+            ([GOOD, (1_500, 1_400)], ["", "", "slow link"]),
+            ([SILENT, GOOD], ["", "no answer to the leader for 2.0 s", ""]),
+            ([SLOW, SLOW], ["slow links to all followers", "", ""]),
+            ([SILENT, SILENT], ["no follower answers", "", ""]),
+        ] {
+            assert_eq!(notes_of(&cluster(links)), expected, "{links:?}");
+        }
+        assert_eq!(notes_of(&cluster([SILENT, SILENT])[..1]), [""], "its followers may be down");
+    }
+
+    #[test]
+    fn a_pause_explains_slow_syncs_and_missing_answers() {
+        let paused = "process paused for 2.0 s";
+        assert_eq!(notes_of(&delayed(cluster([GOOD, SILENT]), 2, 5, 2_000)), ["", "", paused]);
+        assert_eq!(notes_of(&delayed(cluster([SILENT, GOOD]), 0, 5, 2_000)), [paused, "", ""]);
+    }
+
+    #[test]
+    fn a_disk_is_slow_only_with_several_slow_syncs() {
+        assert_eq!(notes_of(&delayed(cluster([GOOD, GOOD]), 1, 2, 100)), ["", "", ""]);
+        assert_eq!(notes_of(&delayed(cluster([GOOD, GOOD]), 1, 3, 100)), ["", "slow disk", ""]);
+    }
+
+    #[test]
+    fn only_an_earlier_release_shows_the_percentile_since_startup() {
+        let mut status = cluster([GOOD, GOOD]).remove(0).status.unwrap();
+        let cells = |status: &NodeStatus| {
+            [Layout::Plain, Layout::Detailed].map(|layout| status_cells(status, layout)[6].clone())
+        };
+        assert_eq!(cells(&status), ["0 us", "-"]);
+        status.recent_delays = None;
+        assert_eq!(cells(&status), ["900000 us", "900 ms since startup"]);
+    }
+}
