@@ -16,6 +16,7 @@ const PAGES = [
   ["Data", "flags", "Flags", ["read"]],
   ["Data", "locks", "Locks", ["inspect"]],
   ["Cluster", "overview", "Overview", ["inspect"]],
+  ["Cluster", "activity", "Activity", ["inspect"]],
   ["Cluster", "cluster", "Members", ["inspect"]],
   ["Cluster", "backups", "Backups", ["backup"]],
   ["Security", "access", "Access", ["user_admin", "role_admin"]],

@@ -63,7 +63,7 @@ const EVENTS = {
   restore: "Restored the backup {path}",
   secret_reveal: "Revealed the secret {keys}",
   session_end: "Terminated sessions",
-  slow_command: "Sent a slow request",
+  slow_command: "Waited {latency_ms} ms for a response to {opcode}",
   state_diverged: "Detected state divergence on this node",
   state_relearned: "Resynchronized this node's state from the leader",
   storage_damage: "Detected a corrupt file",

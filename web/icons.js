@@ -7,6 +7,7 @@ const PATHS = {
   flags: "M3.5 14V2.5h9l-2 3 2 3h-9",
   locks: "M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5",
   overview: "M1.5 8.5h3l2-5.5 3 10 2-4.5h3",
+  activity: "M2.5 3.5h11M2.5 8h7M2.5 12.5h3.5",
   cluster: "M2.5 2.5h11v4.5h-11zM2.5 9h11v4.5h-11zM5 4.75h.01M5 11.25h.01",
   backups: "M2 3h12v3H2zM3 6v7h10V6M6.5 9h3",
   access: "M8 7.5a2.5 2.5 0 1 0 0-5 2.5 2.5 0 0 0 0 5M3 13.5c.5-2.5 2.5-3.5 5-3.5s4.5 1 5 3.5",

@@ -48,8 +48,10 @@ fn the_page_loads_few_files_and_bytes() {
         serde_json::from_value(found).unwrap()
     };
     // A link can make any page the first. The last round leaves all files loaded.
-    let pages =
-        ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "account", "audit", "config"];
+    let pages = [
+        "overview", "activity", "keys", "flags", "locks", "cluster", "backups", "access", "account", "audit",
+        "config",
+    ];
     for page in pages {
         browser.route(&format!("#/{page}"));
         browser.chromium("Network.clearBrowserCache", &json!({}));

@@ -165,7 +165,7 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
     browser.click("#nav-open");
     let in_sight = "return [...document.querySelectorAll('.side a')].filter((link) => { const box = link.getBoundingClientRect(); \
                     return box.width > 0 && box.right <= innerWidth && box.bottom <= innerHeight; }).length";
-    assert_eq!(browser.script(in_sight, &[]), 9);
+    assert_eq!(browser.script(in_sight, &[]), 10);
     browser.click("#nav-config");
     browser.await_element("#nav-open[aria-expanded=false]");
     names_and_columns_fit_into_a_middle_window(&scene);

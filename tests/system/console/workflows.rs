@@ -514,7 +514,7 @@ fn missing_permissions_are_shown() {
     browser.await_text("#pulse", "Healthy");
     assert_eq!(
         browser.script(offered, &[]),
-        json!(["nav-locks", "nav-overview", "nav-cluster", "nav-audit"])
+        json!(["nav-locks", "nav-overview", "nav-activity", "nav-cluster", "nav-audit"])
     );
     for (page, text) in
         [("overview", "Keys2"), ("locks", "No leases"), ("audit", "watcher"), ("cluster", "Feature level")]
