@@ -107,7 +107,7 @@ pub const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(30);
 /// waits; the transport gives up an unresponsive peer much earlier.
 pub const APPEND_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// Bytes of a snapshot in one message to a peer.
+/// The maximum bytes of a snapshot in one message to a peer.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
 /// Chunks of a snapshot that may wait on either side.
@@ -119,7 +119,7 @@ pub const SNAPSHOT_CHUNK_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a peer may be unresponsive before a snapshot transfer to it is given up and started again.
 pub const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// How long an interrupted snapshot transfer can resume: both sides keep what they have of the snapshot for this time.
+/// How long after its last progress a snapshot transfer can resume. Both sides keep what they have for this time.
 pub const SNAPSHOT_RESUME_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// How long a node refuses snapshots after it failed to store one, so that the leader does not send them in

@@ -20,6 +20,7 @@ use crate::host;
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::parts::Parts;
 use crate::raft::applied_state::{Stored, View};
+use crate::raft::sent_snapshots::NeededLog;
 use crate::raft::{self, codec};
 use crate::throttle::{self, Throttle};
 
@@ -45,7 +46,11 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(10);
 /// the next start, but writing the snapshot would delay the stop by more.
 const REPLAY_SIZE_DIVISOR: u64 = 2;
 
-/// What happens to the snapshots and the log that are kept only for point-in-time recovery.
+/// How long a stop waits for its snapshot. With the wait for requests, that is within the two minutes that the
+/// supervisor allows.
+const STOP_SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What happens to the snapshots and the log that are kept only for point-in-time recovery, or for transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PitrHistory {
     /// Kept as long as configured.
@@ -358,9 +363,17 @@ impl Snapshots {
             return Ok(());
         }
         self.node.applied_state.end_throttling();
-        // A snapshot in progress may make a further one needless.
-        self.wait_until_idle().await;
-        if self.is_replay_short() { Ok(()) } else { self.take().await }
+        let snapshot = async {
+            // A snapshot in progress may make a further one needless.
+            self.wait_until_idle().await;
+            if self.is_replay_short() { Ok(()) } else { self.take().await }
+        };
+        tokio::time::timeout(STOP_SNAPSHOT_TIME_MAX, snapshot).await.unwrap_or_else(|_elapsed| {
+            tracing::warn!(
+                "the snapshot takes too long: stopping without it; the next start replays the log"
+            );
+            Ok(())
+        })
     }
 
     fn is_replay_short(&self) -> bool {
@@ -415,13 +428,28 @@ impl Snapshots {
         };
         // First, because openraft may be waiting for the space that this frees.
         let needed_after = self.retain(retention).await;
+        let for_transfers = self.log_for_transfers(last).filter(|_| pitr_history == PitrHistory::Kept);
+        // openraft accepts no view that is older than the last snapshot that it knows, so no transfer could resume.
+        if for_transfers.is_some_and(|needed| needed.is_view_needed) {
+            return Ok(());
+        }
         raft::report_snapshot(&self.node.raft, last).await?;
         let Some(needed_after) = needed_after else { return Ok(()) };
+        let needed_after = for_transfers.map_or(needed_after, |needed| needed.after.min(needed_after));
         let up_to = match segments {
             0 => Some(last),
             kept => self.node.wal.last_before_newest(kept).map(|retained| retained.min(last)),
         };
         raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
+    }
+
+    /// The log before the record `last` that this leader keeps for the receivers of its snapshots.
+    fn log_for_transfers(&self, last: u64) -> Option<NeededLog> {
+        let wal = &self.node.wal;
+        let purged = wal.purged().map_or(0, |purged| purged.index);
+        let needed =
+            self.node.applied_state.sent_snapshots.needed_log(purged, |after| wal.segment_bytes(after, last));
+        needed.filter(|needed| needed.after < last && raft::is_leader(&self.node.raft))
     }
 
     /// Purges the log directly while a stuck append blocks openraft. A follower reserves space before it

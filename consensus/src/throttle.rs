@@ -13,12 +13,12 @@
 
 #![expect(clippy::disallowed_methods, reason = "pauses follow the real time of the processor")]
 
-use std::cell::Cell;
 use std::io;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
@@ -110,13 +110,17 @@ fn set_thread_niceness(_niceness: i32) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Makes long work give way to requests.
+/// Makes long work give way to requests. Work on several threads calls it from the one that computes most.
 pub struct Throttle {
     /// In cores.
     cpu_limit: Option<f64>,
-    burst_begun: Cell<Instant>,
+    burst: Mutex<Burst>,
+}
+
+struct Burst {
+    begun: Instant,
     /// The reading at the end of the previous burst.
-    cpu_times: Cell<CpuTimes>,
+    cpu_times: CpuTimes,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -140,26 +144,27 @@ impl CpuTimes {
 
 impl Throttle {
     fn begin(cpu_limit: Option<f64>) -> Self {
-        Self { cpu_limit, burst_begun: Cell::new(Instant::now()), cpu_times: Cell::new(CpuTimes::read()) }
+        Self { cpu_limit, burst: Mutex::new(Burst { begun: Instant::now(), cpu_times: CpuTimes::read() }) }
     }
 
     /// Lets waiting threads run, and sleeps if the CPU limit requires it. Call it after every small piece of the work.
     /// `factor`, from 0 to 1, scales the longest sleep. With 0, for urgent work, the call does nothing.
     pub fn pause_if_busy(&self, factor: f64) {
-        let burst = self.burst_begun.get().elapsed();
+        let mut current = self.burst.lock();
+        let burst = current.begun.elapsed();
         if burst < BURST || factor <= 0.0 {
             return;
         }
         let pause = self.cpu_limit.map_or(Duration::ZERO, |cpu_limit| {
             let now = CpuTimes::read();
-            due_pause(cpu_limit, burst, now.since(self.cpu_times.replace(now)), factor)
+            due_pause(cpu_limit, burst, now.since(std::mem::replace(&mut current.cpu_times, now)), factor)
         });
         if pause.is_zero() {
             thread::yield_now();
         } else {
             thread::sleep(pause);
         }
-        self.burst_begun.set(Instant::now());
+        current.begun = Instant::now();
     }
 }
 

@@ -849,6 +849,46 @@ impl Probe for HangingDisk {
     fn after(&self, _: Operation, _: &std::path::Path) {}
 }
 
+/// Delays the writes of snapshots while it is set.
+struct SlowSnapshots(AtomicBool);
+
+impl Probe for SlowSnapshots {
+    fn before(&self, operation: Operation, path: &std::path::Path) -> std::io::Result<()> {
+        while operation == Operation::Write
+            && path.ends_with("snapshot.bin.tmp")
+            && self.0.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn after(&self, _: Operation, _: &std::path::Path) {}
+}
+
+#[tokio::test]
+async fn a_stop_gives_a_slow_snapshot_up_before_the_supervisor_kills_the_node() {
+    const SUPERVISOR_PATIENCE: Duration = Duration::from_secs(100);
+    let temp = TempDir::new().unwrap();
+    let disk = Arc::new(SlowSnapshots(AtomicBool::new(true)));
+    let held = Some(DataDir::with_probe(temp.path(), disk.clone()).unwrap());
+    let node = start(Config { held, ..config(&temp) }).await;
+    node.propose(proposal(set("k", "v"))).await.unwrap();
+
+    let stop = tokio::spawn(node.shutdown());
+    until(|| temp.path().join("snapshot.bin.tmp").exists()).await;
+    tokio::time::pause();
+    tokio::time::advance(SUPERVISOR_PATIENCE).await;
+    tokio::time::resume();
+    let stopped = timeout(PATIENCE / 4, stop).await;
+    disk.0.store(false, Ordering::Relaxed);
+    stopped.expect("it still waits for the snapshot").unwrap().unwrap();
+
+    let node = start(config(&temp)).await;
+    assert_eq!(get(&node, "k"), Some(Bytes::from("v")));
+    node.shutdown().await.unwrap();
+}
+
 #[test]
 fn a_write_to_a_hanging_disk_gets_an_unknown_outcome() {
     let temp = TempDir::new().unwrap();

@@ -188,7 +188,7 @@ impl Node {
         let root = self.state.root();
         let head = Head { last: Some(id(last.get())), time_ms: 1, meta: b"meta".to_vec() };
         // Every other one is kept beside the next.
-        let body = |sink: &mut dyn io::Write| root.encode(&mut &mut *sink);
+        let body = |sink: &mut snapshot::FrameWriter<'_>| root.encode(sink);
         let previous =
             if last.get() % 2 == 0 { snapshot::Previous::Replaced } else { snapshot::Previous::Kept };
         snapshot::write(&self.dir, &self.keyring, &head, previous, body).map(|_| ())

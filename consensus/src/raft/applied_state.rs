@@ -3,7 +3,7 @@
 //! One lock covers the state and the log position and membership that belong to it, so a view taken under it
 //! is consistent. It is held for one entry at a time; readers do not need it.
 
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::op::{Batch, Op};
 use vaylix_engine::sequence::Sequence;
-use vaylix_engine::snapshot::{self, Info};
+use vaylix_engine::snapshot::{self, FrameWriter, Info};
 use vaylix_engine::state::{Outcome, Reader, State, StateView};
 use vaylix_engine::wal;
 use vaylix_proto::Reply;
@@ -389,7 +389,7 @@ impl AppliedState {
     /// Makes a view the only snapshot on disk, whatever is there.
     fn replace_snapshots(&self, view: &View) -> Result<(), StorageError> {
         let _storing = self.storing.lock();
-        let body = |sink: &mut dyn Write| snapshot_file::encode(&view.root, sink, &|| ());
+        let body = |sink: &mut FrameWriter<'_>| snapshot_file::encode(&view.root, sink, &|| ());
         self.write_snapshot(&view.meta, view.log_bytes, PreviousSnapshot::Replaced, body)
             .inspect_err(|_| self.count_failed_snapshot())?;
         let listing = snapshot::list(&self.dir)?;
@@ -544,9 +544,12 @@ impl AppliedState {
         self.view().map(View::into_snapshot)
     }
 
-    /// A view is about to be sent: keeps it, so that other nodes get the same one until it has arrived.
-    pub(crate) fn keep_outgoing_snapshot(&self, snapshot: &Snapshot) {
-        self.outgoing.lock().get_or_insert_with(|| (snapshot.clone(), Instant::now()));
+    /// A view is about to be sent: keeps it, so that other nodes get the same one until it has arrived. Returns
+    /// `false` if another view is kept already.
+    pub(crate) fn keep_outgoing_snapshot(&self, snapshot: &Snapshot) -> bool {
+        let mut outgoing = self.outgoing.lock();
+        let (kept, _) = outgoing.get_or_insert_with(|| (snapshot.clone(), Instant::now()));
+        kept.meta.last_log_id == snapshot.meta.last_log_id
     }
 
     /// The view has arrived, or must not be sent any more.
@@ -554,9 +557,12 @@ impl AppliedState {
         *self.outgoing.lock() = None;
     }
 
-    /// Drops a view that is too old to be of use: it keeps values in memory that have been replaced since.
+    /// Drops an old view that no node is receiving: it keeps values in memory that have been replaced since.
     pub(crate) fn expire_outgoing_snapshot(&self) {
-        self.outgoing.lock().take_if(|(_, since)| since.elapsed() >= SNAPSHOT_RESUME_TIME_MAX);
+        self.sent_snapshots.expire();
+        if !self.sent_snapshots.is_view_needed() {
+            self.outgoing.lock().take_if(|(_, since)| since.elapsed() >= SNAPSHOT_RESUME_TIME_MAX);
+        }
     }
 
     /// The snapshot on disk.
@@ -566,7 +572,7 @@ impl AppliedState {
 
     /// Makes a view the snapshot on disk, unless that is newer, or as new and encrypted under the active key. Blocks
     /// until it is durable. Calls `throttle` regularly, which may block.
-    pub(crate) fn store(&self, view: &View, throttle: impl Fn()) -> Result<Stored, StorageError> {
+    pub(crate) fn store(&self, view: &View, throttle: impl Fn() + Sync) -> Result<Stored, StorageError> {
         self.store_image(&view.meta, view.log_bytes, |sink| {
             snapshot_file::encode(&view.root, sink, &throttle)
         })
@@ -579,7 +585,7 @@ impl AppliedState {
         &self,
         view: &View,
         is_stored_damaged: bool,
-        throttle: impl Fn(),
+        throttle: impl Fn() + Sync,
     ) -> Result<bool, StorageError> {
         let _storing = self.storing.lock();
         let stored_index = self.stored_index();
@@ -588,7 +594,7 @@ impl AppliedState {
         }
         let is_of_use = !is_stored_damaged && stored_index < view.record_index();
         let previous = if is_of_use { self.previous_snapshot } else { PreviousSnapshot::Replaced };
-        let body = |sink: &mut dyn Write| snapshot_file::encode(&view.root, sink, &throttle);
+        let body = |sink: &mut FrameWriter<'_>| snapshot_file::encode(&view.root, sink, &throttle);
         self.write_snapshot(&view.meta, view.log_bytes, previous, body)
             .inspect_err(|_| self.count_failed_snapshot())?;
         Ok(true)
@@ -598,7 +604,7 @@ impl AppliedState {
         &self,
         meta: &Meta,
         log_bytes: u64,
-        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
     ) -> Result<Stored, StorageError> {
         let _storing = self.storing.lock();
         if let Some(stored) = self.stored()
@@ -615,7 +621,7 @@ impl AppliedState {
         meta: &Meta,
         log_bytes: u64,
         previous: PreviousSnapshot,
-        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
     ) -> Result<Stored, StorageError> {
         let begun = Instant::now();
         let info = snapshot_file::write(&self.dir, &self.keyring, meta, previous, body)?;
@@ -634,7 +640,7 @@ impl AppliedState {
     pub(crate) fn store_received(
         &self,
         meta: &Meta,
-        body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
     ) -> Result<Stored, StorageError> {
         let stored = self.store_image(meta, self.log_bytes.load(Ordering::Relaxed), body);
         let is_out_of_space =

@@ -25,7 +25,7 @@ pub(crate) mod raft_status;
 mod read_ahead;
 #[cfg(test)]
 pub(crate) mod recorded;
-mod sent_snapshots;
+pub(crate) mod sent_snapshots;
 mod snapshot_file;
 mod space_request;
 pub(crate) mod start;

@@ -9,7 +9,7 @@ use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::progress::Progress;
 pub(crate) use vaylix_engine::snapshot::Previous as PreviousSnapshot;
-use vaylix_engine::snapshot::{self, Head, Info};
+use vaylix_engine::snapshot::{self, FrameWriter, Head, Info};
 use vaylix_engine::state::StateView;
 use vaylix_proto::Code;
 
@@ -17,6 +17,9 @@ use super::Member;
 use super::applied_state::Meta;
 use super::codec;
 use crate::host;
+
+/// Bytes of an image between two calls of the throttle, each of which reads the clock.
+const THROTTLE_STRIDE_BYTES: usize = 16 << 10;
 
 /// The position of a snapshot in the log, stored in its meta bytes: MessagePack, struct as map.
 #[derive(Serialize, Deserialize)]
@@ -31,7 +34,7 @@ pub(crate) fn write(
     keyring: &Keyring,
     meta: &Meta,
     previous: PreviousSnapshot,
-    body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<Info, StorageError> {
     let last_log = meta.last_log_id.expect("a snapshot has an applied entry");
     let position = SnapshotPosition { last_log, membership: meta.last_membership.clone() };
@@ -41,20 +44,30 @@ pub(crate) fn write(
 }
 
 /// Writes the image of a state. Calls `throttle` regularly, which may block.
-pub(crate) fn encode(root: &StateView, sink: &mut dyn Write, throttle: &dyn Fn()) -> io::Result<()> {
-    root.encode(&mut ThrottledWriter { sink, throttle })
+pub(crate) fn encode(root: &StateView, sink: &mut FrameWriter<'_>, throttle: &dyn Fn()) -> io::Result<()> {
+    root.encode(&mut ThrottledWriter { sink, throttle, bytes_left: 0 })
 }
 
-/// Calls `throttle` before every write.
-struct ThrottledWriter<'a, B> {
-    sink: &'a mut dyn Write,
-    throttle: B,
+struct ThrottledWriter<'a, 'w> {
+    sink: &'a mut FrameWriter<'w>,
+    throttle: &'a dyn Fn(),
+    /// What may be written before the next call of `throttle`.
+    bytes_left: usize,
 }
 
-impl<B: Fn()> Write for ThrottledWriter<'_, B> {
+impl Write for ThrottledWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        (self.throttle)();
-        self.sink.write(bytes)
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if self.bytes_left == 0 {
+            (self.throttle)();
+            self.bytes_left = THROTTLE_STRIDE_BYTES;
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(bytes.len());
+        self.sink.write_all(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StoredMembership};
@@ -22,8 +23,10 @@ use crate::host;
 pub(crate) struct StateMachine {
     applied_state: Arc<AppliedState>,
     log: LogStore,
-    /// The last snapshot that openraft knows of.
+    /// The last snapshot that was reported to openraft. Locked while the builder stores one.
     reported: Arc<Mutex<Option<LogId<u64>>>>,
+    /// The last record of the newest snapshot that openraft knows of: reported, or installed.
+    known_index: Arc<AtomicU64>,
 }
 
 type Result<T> = std::result::Result<T, StorageError<u64>>;
@@ -31,7 +34,8 @@ type Result<T> = std::result::Result<T, StorageError<u64>>;
 impl StateMachine {
     pub(crate) fn new(applied_state: Arc<AppliedState>, log: LogStore) -> Self {
         let reported = applied_state.stored().and_then(|stored| stored.meta.last_log_id);
-        Self { applied_state, log, reported: Arc::new(Mutex::new(reported)) }
+        let known_index = Arc::new(AtomicU64::new(codec::record_index(reported)));
+        Self { applied_state, log, known_index, reported: Arc::new(Mutex::new(reported)) }
     }
 
     /// A child span of the entry's proposal; disabled if the proposal is not traced.
@@ -106,7 +110,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { applied_state: self.applied_state.clone(), reported: self.reported.clone() }
+        Builder {
+            applied_state: self.applied_state.clone(),
+            reported: self.reported.clone(),
+            known_index: self.known_index.clone(),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Image>> {
@@ -116,14 +124,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &Meta, image: Box<Image>) -> Result<()> {
         let applied_state = self.applied_state.clone();
         let meta = meta.clone();
+        self.known_index.fetch_max(codec::record_index(meta.last_log_id), Ordering::AcqRel);
         blocking(move || applied_state.install(&meta, *image).map_err(storage_error::write_snapshot)).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>> {
         // openraft expects nothing older than the last snapshot that it knows, and counts the log as purged before
         // the disk has done that. An older view would also set the progress of the follower back.
-        let stored = self.applied_state.stored_index();
-        let begins_after = stored.max(self.applied_state.damaged_log.up_to());
+        let known = self.known_index.load(Ordering::Acquire);
+        let purged = self.log.wal().purged().map_or(0, |purged| purged.index);
+        let begins_after = known.max(purged).max(self.applied_state.damaged_log.up_to());
         Ok(self.applied_state.outgoing_snapshot(begins_after + 1))
     }
 }
@@ -133,11 +143,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 pub(crate) struct Builder {
     applied_state: Arc<AppliedState>,
     reported: Arc<Mutex<Option<LogId<u64>>>>,
+    known_index: Arc<AtomicU64>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>> {
         let (applied_state, reported) = (self.applied_state.clone(), self.reported.clone());
+        let known_index = self.known_index.clone();
         blocking(move || {
             let mut reported = reported.lock();
             let Some(view) = applied_state.view() else {
@@ -155,6 +167,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 }
             };
             *reported = meta.last_log_id;
+            known_index.fetch_max(codec::record_index(meta.last_log_id), Ordering::AcqRel);
             Ok(Snapshot { meta, snapshot: Box::default() })
         })
         .await

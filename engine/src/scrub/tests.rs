@@ -160,7 +160,8 @@ impl Node {
     fn take_snapshot(&self) {
         let index = self.applied();
         let head = Head { last: Some(id(2, index)), time_ms: index, meta: b"label".to_vec() };
-        let write = |mut out: &mut dyn io::Write| self.state.root().encode(&mut out);
+        let root = self.state.root();
+        let write = |out: &mut snapshot::FrameWriter<'_>| root.encode(out);
         snapshot::write(&self.dir, &self.keyring, &head, snapshot::Previous::Kept, write).unwrap();
         let listing = snapshot::list(&self.dir).unwrap();
         let removable = listing.older.len().saturating_sub(2);

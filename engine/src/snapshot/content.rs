@@ -63,6 +63,16 @@ pub fn check_state(
     check_end(&reader, applied).map(Some)
 }
 
+/// As [`check_state`], on two threads and without a pause.
+pub(super) fn check_state_at_once(mut reader: Reader) -> Result<Info> {
+    let mut progress = Progress::bytes("checking the snapshot", reader.len);
+    let applied = prefetch::with_content(&mut reader, &mut progress, |content| {
+        to_end(content, |image| StateView::check(image))
+    })?;
+    let applied = applied.map_err(|error| decode_error(&reader, error))?;
+    check_end(&reader, applied)
+}
+
 /// Reads only the beginning: the last record of the state, and the time of its last batch in unix milliseconds.
 ///
 /// # Errors

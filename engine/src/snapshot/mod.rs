@@ -8,22 +8,25 @@
 //! purged only after the manifest has been replaced.
 
 mod content;
+mod frames;
 mod manifest;
 pub mod object;
 mod prefetch;
 mod retention;
 mod scrub;
 mod stream;
+mod write_behind;
 
 use std::cmp::Ordering;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use vaylix_proto::Code;
 use vaylix_seal::FileKey;
 
 pub use content::{check_state, read_position, read_state};
+pub use frames::{Frame, FrameReader, FrameWriter, write_frames};
 pub(crate) use manifest::KIND as MANIFEST;
 pub use retention::{
     Listing, Retention, RetentionPlan, SnapshotFile, is_snapshot_name, list, remove_older, retain,
@@ -38,7 +41,7 @@ use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::wal::RecordId;
 use manifest::Manifest;
-use stream::{Header, Key, PURPOSE, Sink, Writer};
+use stream::{Header, Key, PURPOSE};
 
 /// What happens to the previous snapshot when a new one is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +52,8 @@ pub enum Previous {
     Kept,
 }
 
-/// Makes a new snapshot that of the directory. `body` writes its content. Durable on return; an error or a crash leaves
-/// the old or the new one.
+/// Makes a new snapshot that of the directory. `body` writes its content, on a second thread. Durable on return;
+/// an error or a crash leaves the old or the new one.
 ///
 /// # Errors
 /// Those of `body`; `ENG-002` for I/O; `ENG-003` when the meta bytes exceed 1 MiB.
@@ -59,7 +62,7 @@ pub fn write(
     keyring: &Keyring,
     head: &Head,
     previous: Previous,
-    body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<Info> {
     let path = dir.snapshot();
     let _announced = dir.disk().essential_work();
@@ -248,16 +251,24 @@ fn fill(
     head: &Head,
     number: u64,
     expected_bytes: u64,
-    body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<(Header, Info)> {
     let storage_key = keyring.active();
     let key = Key { id: storage_key.id(), secret: storage_key.secret(), purpose: PURPOSE };
-    let mut writer = Writer::new(Sink::File(disk.create(path)?), &key, head, number)?;
-    if expected_bytes > 0 {
-        writer.preallocate(expected_bytes);
+    let file = disk.create(path)?;
+    // Takes the space at once, if the disk has it. Otherwise the log may take it in the meantime.
+    if expected_bytes > 0
+        && let Err(error) = file.allocate_if_cheap(0, expected_bytes)
+    {
+        tracing::debug!(%error, "failed to preallocate space for the snapshot");
     }
-    body(&mut writer)?;
-    writer.finish()
+
+    let (header, info) = write_behind::write(&file, |sink| stream::write(sink, &key, head, number, body))?;
+    if expected_bytes > info.size_bytes {
+        file.resize(info.size_bytes)?;
+    }
+    file.sync_unused()?;
+    Ok((header, info))
 }
 
 #[cfg(test)]

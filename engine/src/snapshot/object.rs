@@ -10,7 +10,7 @@ use uuid::Uuid;
 use vaylix_proto::Code;
 use vaylix_seal::FileKey;
 
-use super::stream::{Header, Key, Sink, Writer};
+use super::stream::{self, Header, Key};
 use super::{Head, Info, Reader};
 use crate::error::{Result, StorageError};
 use crate::kek::{Kek, KekId};
@@ -33,9 +33,9 @@ pub fn write(
     body: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> Result<Info> {
     let key = Key { id: header_id(key), secret: key.secret(), purpose: PURPOSE };
-    let mut writer = Writer::new(Sink::Stream(sink), &key, head, 0)?;
-    body(&mut writer)?;
-    Ok(writer.finish()?.1)
+    let (_, info) =
+        stream::write(&mut |chunk| sink.write_all(chunk), &key, head, 0, |content| body(content))?;
+    Ok(info)
 }
 
 /// Reads the head of an object of `len` bytes, and returns its reader and the id of its key.

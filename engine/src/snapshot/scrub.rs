@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use super::content::check_state;
+use super::content::{check_state, check_state_at_once};
 use super::manifest::Manifest;
 use super::{Reader, check_manifest, open_file, open_last, retention};
 use crate::content::Content;
@@ -70,9 +70,7 @@ pub fn check_last(dir: &DataDir, keyring: &Keyring) -> Result<()> {
         match compare_last(dir, keyring)? {
             Comparison::Changed => dir.ensure_present()?,
             Comparison::Consistent(None) => return Ok(()),
-            Comparison::Consistent(Some(reader)) => {
-                return check_state(*reader, &mut |_| ControlFlow::Continue(())).map(drop);
-            }
+            Comparison::Consistent(Some(reader)) => return check_state_at_once(*reader).map(drop),
         }
     }
 }

@@ -18,23 +18,23 @@
 //! | Bytes | Field |
 //! |---|---|
 //! | 1 | kind: 1 = meta (exactly the first chunk), 2 = content, 3 = end (exactly the last one) |
-//! | 4 | length of the encrypted part without its tag, at most `CHUNK_STORED_MAX` |
-//! | length | encrypted: for meta and content a zstd frame of at most 1 MiB of plain bytes; for the end the number of content chunks (8) and of plain content bytes (8) |
+//! | 4 | length of the encrypted part without its tag, at most `FRAME_BYTES_MAX` |
+//! | length | encrypted: for meta and content a [zstd frame](super::frames) of at most 1 MiB of plain bytes; for the end the number of content chunks (8) and of plain content bytes (8) |
 //! | 16 | tag |
 //!
 //! Integers are little-endian. The nonce counter is the position of the chunk, from 0, and the associated data are the
 //! 5 bytes before the encrypted part; the key is bound to the header. So chunks cannot be changed, moved, dropped or
 //! added, and a container without its end is not a snapshot. Snapshots are never repaired.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 use vaylix_proto::Code;
 use vaylix_seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
+use super::frames::{self, CONTENT_BYTES_MAX, FRAME_BYTES_MAX, Frame, FrameWriter};
 use crate::cursor::{Cursor, Truncated};
-use crate::disk::DiskFile;
 use crate::error::{Result, StorageError, check_version};
 use crate::keyring::random;
 use crate::wal::RecordId;
@@ -44,18 +44,6 @@ const VERSION: u32 = 1;
 pub(super) const PURPOSE: &[u8] = b"vaylix snapshot";
 pub(super) const HEADER_BYTES: usize = 108;
 const CHUNK_HEAD_BYTES: usize = 5;
-/// Plain bytes of one content chunk as written.
-const CHUNK_BYTES: usize = 256 << 10;
-/// Plain bytes of one chunk as read, hence of the meta bytes.
-pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The maximum size of `CHUNK_BYTES_MAX` bytes compressed by zstd.
-const CHUNK_STORED_MAX: usize = CHUNK_BYTES_MAX + CHUNK_BYTES_MAX / 128 + 1024;
-/// A new snapshot is synced at this interval, so that a sync of the log, which waits for earlier writes to the disk,
-/// does not wait long.
-const SYNC_STRIDE_BYTES: u64 = 512 << 10;
-/// Measured on snapshots: higher levels cost more time than they save bytes.
-const ZSTD_LEVEL: i32 = 1;
-const _: () = assert!(CHUNK_BYTES <= CHUNK_BYTES_MAX, "what is written must be readable");
 
 const META: u8 = 1;
 const CONTENT: u8 = 2;
@@ -173,150 +161,84 @@ pub(super) struct Key<'a> {
     pub(super) purpose: &'static [u8],
 }
 
-/// Where the bytes of a container go.
-pub(super) enum Sink<'a> {
-    File(DiskFile),
-    Stream(&'a mut dyn Write),
+/// Takes the bytes of a container in order. It may exchange their buffer for another one.
+pub(super) type ChunkSink<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> io::Result<()>;
+
+/// Writes a container in bounded memory. `body` writes its content.
+///
+/// # Errors
+/// Those of `sink` and `body`; `ENG-003` when the meta bytes exceed 1 MiB or cannot be compressed.
+pub(super) fn write(
+    sink: ChunkSink<'_>,
+    key: &Key<'_>,
+    head: &Head,
+    number: u64,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()>,
+) -> Result<(Header, Info)> {
+    if head.meta.len() > CONTENT_BYTES_MAX {
+        let message =
+            format!("{} bytes of metadata, more than the maximum of {CONTENT_BYTES_MAX}", head.meta.len());
+        return Err(StorageError::new(Code::SnapshotSerializationFailure, message));
+    }
+    let meta = frames::compress(&head.meta).map_err(compression_failed)?;
+
+    let salt = random()?;
+    let header = Header { number, last: head.last, time_ms: head.time_ms, salt, key_id: key.id };
+    let encoded = header.encode();
+    let key = FileKey::derive(key.secret, &salt, key.purpose, &encoded);
+    let mut writer = ChunkWriter { sink, key, buffer: encoded.to_vec(), counter: 0, size_bytes: 0 };
+    writer.pass_on()?;
+    writer.write_chunk(META, meta.len(), |out| out.extend_from_slice(&meta))?;
+
+    let mut plain_bytes = 0;
+    let mut write_content = |frame: Frame<'_>| {
+        plain_bytes += frame.content_bytes();
+        writer.write_chunk(CONTENT, frame.size_bytes(), |out| frame.append_to(out))
+    };
+    frames::write_frames(&mut write_content, body)?;
+
+    let end = [writer.counter - 1, plain_bytes].map(u64::to_le_bytes).concat();
+    writer.write_chunk(END, end.len(), |out| out.extend_from_slice(&end))?;
+    let Header { last, time_ms, key_id, .. } = header;
+    Ok((header, Info { last, time_ms, size_bytes: writer.size_bytes, plain_bytes, key_id }))
 }
 
-/// Writes a snapshot in bounded memory: the caller writes the content through [`Write`] and then calls
-/// [`finish`](Self::finish).
-pub(super) struct Writer<'a> {
-    sink: Sink<'a>,
+/// Encrypts the chunks of one container.
+struct ChunkWriter<'a> {
+    sink: ChunkSink<'a>,
     key: FileKey,
-    header: Header,
-    compressor: zstd::bulk::Compressor<'static>,
-    /// Content of the chunk being filled.
-    plain: Vec<u8>,
-    stored: Vec<u8>,
+    buffer: Vec<u8>,
     counter: u64,
-    plain_bytes: u64,
     size_bytes: u64,
-    synced_bytes: u64,
-    /// The length up to which space was requested ahead of the content.
-    preallocated_bytes: u64,
 }
 
-impl<'a> Writer<'a> {
-    /// Begins a snapshot.
-    ///
-    /// # Errors
-    /// `ENG-003` when the meta bytes exceed 1 MiB or compression fails, `ENG-002` for I/O.
-    pub(super) fn new(sink: Sink<'a>, key: &Key<'_>, head: &Head, number: u64) -> Result<Self> {
-        if head.meta.len() > CHUNK_BYTES_MAX {
-            let message =
-                format!("{} bytes of metadata, more than the maximum of {CHUNK_BYTES_MAX}", head.meta.len());
-            return Err(StorageError::new(Code::SnapshotSerializationFailure, message));
-        }
-        let salt = random()?;
-        let header = Header { number, last: head.last, time_ms: head.time_ms, salt, key_id: key.id };
-        let encoded = header.encode();
-        let mut writer = Self {
-            sink,
-            key: FileKey::derive(key.secret, &salt, key.purpose, &encoded),
-            header,
-            compressor: zstd::bulk::Compressor::new(ZSTD_LEVEL).map_err(compression_failed)?,
-            plain: Vec::with_capacity(CHUNK_BYTES),
-            stored: encoded.to_vec(),
-            counter: 0,
-            plain_bytes: 0,
-            size_bytes: 0,
-            synced_bytes: 0,
-            preallocated_bytes: 0,
-        };
-        writer.write_stored()?;
-        writer.plain.extend_from_slice(&head.meta);
-        writer.write_compressed_chunk(META)?;
-        Ok(writer)
-    }
-
-    /// Takes space for the expected size at once, if the disk has it: otherwise the log may take it in the
-    /// meantime.
-    pub(super) fn preallocate(&mut self, bytes: u64) {
-        self.preallocated_bytes = bytes;
-        if let Sink::File(file) = &self.sink
-            && let Err(error) = file.allocate_if_cheap(0, bytes)
-        {
-            tracing::debug!(%error, "failed to preallocate space for the snapshot");
-        }
-    }
-
-    /// Ends the snapshot and syncs it. Without its end, the file is not a snapshot.
-    ///
-    /// # Errors
-    /// `ENG-003` when compression fails, `ENG-002` for I/O.
-    pub(super) fn finish(mut self) -> Result<(Header, Info)> {
-        if !self.plain.is_empty() {
-            self.write_compressed_chunk(CONTENT)?;
-        }
-        let chunks = self.counter - 1;
-        self.write_chunk(END, [chunks, self.plain_bytes].map(u64::to_le_bytes).as_flattened())?;
-        if let Sink::File(file) = &self.sink {
-            if self.preallocated_bytes > self.size_bytes {
-                file.resize(self.size_bytes)?;
-            }
-            file.sync_unused()?;
-        }
-        let Header { last, time_ms, key_id, .. } = self.header;
-        let Self { header, size_bytes, plain_bytes, .. } = self;
-        Ok((header, Info { last, time_ms, size_bytes, plain_bytes, key_id }))
-    }
-
-    fn write_compressed_chunk(&mut self, kind: u8) -> Result<()> {
-        let compressed = self.compressor.compress(&self.plain).map_err(compression_failed)?;
-        self.plain.clear();
-        self.write_chunk(kind, &compressed)
-    }
-
-    fn write_chunk(&mut self, kind: u8, content: &[u8]) -> Result<()> {
-        let len = u32::try_from(content.len()).expect("a chunk is about a megabyte at most");
+impl ChunkWriter<'_> {
+    /// `append` adds the `len` bytes that are to be encrypted.
+    fn write_chunk(&mut self, kind: u8, len: usize, append: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let mut head = [kind; CHUNK_HEAD_BYTES];
-        head[1..].copy_from_slice(&len.to_le_bytes());
-        self.stored.clear();
-        self.stored.extend_from_slice(&head);
-        self.stored.extend_from_slice(content);
-        self.key.seal(self.counter, &head, &mut self.stored, CHUNK_HEAD_BYTES);
+        head[1..]
+            .copy_from_slice(&u32::try_from(len).expect("a chunk is about a megabyte at most").to_le_bytes());
+
+        self.buffer.clear();
+        self.buffer.reserve(CHUNK_HEAD_BYTES + len + TAG_BYTES);
+        self.buffer.extend_from_slice(&head);
+        append(&mut self.buffer);
+        assert_eq!(self.buffer.len(), CHUNK_HEAD_BYTES + len, "a chunk has the length that its head names");
+
+        self.key.seal(self.counter, &head, &mut self.buffer, CHUNK_HEAD_BYTES);
         self.counter += 1;
-        self.write_stored()
+        self.pass_on()
     }
 
-    fn write_stored(&mut self) -> Result<()> {
-        let end = self.size_bytes + self.stored.len() as u64;
-        match &mut self.sink {
-            Sink::Stream(stream) => stream.write_all(&self.stored)?,
-            Sink::File(file) => {
-                file.write_at(&self.stored, self.size_bytes)?;
-                if end - self.synced_bytes >= SYNC_STRIDE_BYTES {
-                    file.sync_unused()?;
-                    self.synced_bytes = end;
-                }
-            }
-        }
-        self.size_bytes = end;
-        Ok(())
+    fn pass_on(&mut self) -> io::Result<()> {
+        self.size_bytes += self.buffer.len() as u64;
+        (self.sink)(&mut self.buffer)
     }
 }
 
 fn compression_failed(error: io::Error) -> StorageError {
     let message = format!("snapshot serialization failed: {error}");
     StorageError::new(Code::SnapshotSerializationFailure, message).because(error)
-}
-
-impl Write for Writer<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(CHUNK_BYTES - self.plain.len());
-        self.plain.extend_from_slice(&bytes[..taken]);
-        self.plain_bytes += taken as u64;
-        if self.plain.len() == CHUNK_BYTES {
-            self.write_compressed_chunk(CONTENT)?;
-        }
-        Ok(taken)
-    }
-
-    /// Does nothing: a chunk is written when it is full.
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// Reads a snapshot in bounded memory: the caller reads the content through [`Read`].
@@ -417,7 +339,7 @@ impl Reader {
         self.source.read_exact(&mut head).map_err(|error| read_error(error, at))?;
         let [kind, len @ ..] = head;
         let len = u32::from_le_bytes(len) as usize;
-        if len > CHUNK_STORED_MAX {
+        if len > FRAME_BYTES_MAX {
             return Err(damaged(format!("chunk too large: {len} bytes"), at));
         }
         let wanted = len + TAG_BYTES;
@@ -431,7 +353,7 @@ impl Reader {
         self.offset += (CHUNK_HEAD_BYTES + wanted) as u64;
         self.plain.clear();
         // The capacity limits what a chunk may decompress to.
-        self.plain.reserve_exact(CHUNK_BYTES_MAX);
+        self.plain.reserve_exact(CONTENT_BYTES_MAX);
         self.taken = 0;
         if kind == END {
             self.plain.extend_from_slice(opened);

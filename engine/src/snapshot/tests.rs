@@ -1,5 +1,5 @@
 use std::fs;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::sync::Arc;
 
 use super::*;
@@ -28,7 +28,7 @@ fn read_all(reader: &mut impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Something that zstd cannot shrink to nothing.
-fn noise(len: usize) -> Vec<u8> {
+pub(super) fn noise(len: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let step = |_| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

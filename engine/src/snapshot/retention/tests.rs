@@ -1,5 +1,5 @@
 use std::cell::RefCell;
-use std::io::Read;
+use std::io::{Read, Write as _};
 use std::sync::Arc;
 
 use std::fs;

@@ -5,6 +5,7 @@
 //! failure or a conflict it gives up those messages and sends what openraft asks for.
 
 mod append_state;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -31,9 +32,9 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
+use self::transfer::Transfer;
 use super::AppendRequest;
 use super::commit_notifier::{CommitNotifier, PeerCommitIndex};
-use super::snapshot_transfer::send_snapshot;
 use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
@@ -88,6 +89,8 @@ pub(crate) struct PeerReplicator {
     /// Held while entries are sent for openraft. After a membership change openraft starts its replication again before
     /// the old one has ended.
     delivery_lock: tokio::sync::Mutex<()>,
+    /// Locked while openraft waits for the transfer.
+    transfer: tokio::sync::Mutex<Option<Transfer>>,
 }
 
 type CallError = RPCError<u64, Member, RaftError<u64>>;
@@ -121,6 +124,7 @@ impl PeerReplicators {
                 append_state: Mutex::default(),
                 requested_commit: AtomicU64::new(0),
                 delivery_lock: tokio::sync::Mutex::default(),
+                transfer: tokio::sync::Mutex::default(),
             })
         });
         Arc::clone(replicator)
@@ -346,7 +350,14 @@ impl RaftNetwork<TypeConfig> for Arc<PeerReplicator> {
             return Err(unreachable("the entries for this peer are damaged on this node").into());
         }
         let (vote, previous) = (request.vote, request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let committed = request.leader_commit;
         let answer = self.deliver(request, option.hard_ttl()).await;
+        match answer {
+            Ok(AppendEntriesResponse::Success) => self.record_appended(last, committed),
+            Ok(AppendEntriesResponse::PartialSuccess(last)) => self.record_appended(last, committed),
+            _ => {}
+        }
         let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));
         if is_conflict && self.append_state.lock().has_log_regressed(vote, previous) {
             let lost = io::Error::other("the peer has lost entries: its data directory is an old copy");
@@ -380,28 +391,16 @@ impl RaftNetwork<TypeConfig> for Arc<PeerReplicator> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let PeerReplicator { transport, peer, applied_state, append_state, .. } = &**self;
         let refuse = || Err(unreachable("this node is quarantined: its snapshot is not sent").into());
-        if applied_state.quarantine.is_imposed() {
+        if self.applied_state.quarantine.is_imposed() {
             return refuse();
         }
-        applied_state.keep_outgoing_snapshot(&snapshot);
-        let last = snapshot.meta.last_log_id;
-        let mut quarantine = applied_state.quarantine.watch();
-        let sent = tokio::select! {
-            sent = send_snapshot(&**transport, &applied_state.sent_snapshots, peer, vote, snapshot, false) => sent,
+        let mut quarantine = self.applied_state.quarantine.watch();
+        tokio::select! {
+            sent = self.transfer(vote, snapshot) => sent,
             closed = cancel => Err(StreamingError::Closed(closed)),
             _ = quarantine.wait_for(Option::is_some) => refuse(),
-        };
-        if let Ok(answer) = &sent {
-            applied_state.drop_outgoing_snapshot();
-            if answer.vote == vote
-                && let Some(last) = last
-            {
-                append_state.lock().record_ack(vote, last);
-            }
         }
-        sent
     }
 
     fn backoff(&self) -> Backoff {

@@ -1,7 +1,8 @@
 //! Snapshot transfer (InstallSnapshot) from the leader to a node that is too far behind for the log.
 //!
-//! The leader encodes its current state, compresses it and sends it in chunks; the follower checks and stores
-//! them as they arrive. Neither side holds the whole encoded state: each has a few chunks in memory. The
+//! The leader encodes its current state as the [frames](vaylix_engine::snapshot::write_frames) of a snapshot
+//! file, and sends them in chunks of whole frames. The follower checks their content as they arrive, and
+//! stores the same frames. Neither side holds the whole encoded state: each has a few chunks in memory. The
 //! follower acknowledges each chunk with the offset that it expects next, so a chunk that was lost with its
 //! connection, or has overtaken another, is sent again. On a distant link several chunks are in flight. If
 //! the follower does not respond for so long that the leader gives up, the leader offers the same state
@@ -15,13 +16,13 @@
 //! state beside the present one.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, Read};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use openraft::error::{Fatal, NetworkError, StreamingError, Unreachable};
@@ -32,6 +33,7 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::StorageError;
 use vaylix_engine::sequence::Sequence;
+use vaylix_engine::snapshot::{Frame, FrameReader, FrameWriter, write_frames};
 use vaylix_engine::state::StateView;
 use vaylix_proto::ErrorReply;
 
@@ -45,16 +47,11 @@ use crate::raft::applied_state::Meta;
 use crate::raft::cluster::error::{ClusterError, ClusterResult};
 use crate::raft::cluster::peers::{PartRequest, PartResponse, decode, encode};
 use crate::raft::sent_snapshots::SentSnapshots;
-use crate::raft::{Image, TypeConfig, codec};
+use crate::raft::{Image, TypeConfig, codec, snapshot_file};
 use crate::send_window::SendWindow;
 use crate::transport::{self, Peer, PeerCall, PeerTransport, refused};
 use crate::{BoxFuture, host, throttle};
 
-/// A fast level: the data is mostly text and small numbers.
-const ZSTD_LEVEL: i32 = 1;
-
-/// Bytes of an image that the follower decompresses at once.
-const IMAGE_BUFFER_BYTES: usize = 128 << 10;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The snapshot that is being received, if there is one.
@@ -183,9 +180,9 @@ impl Replication {
         let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
         let applied_state = self.local.applied_state.clone();
         let reading = throttle::run("vaylix-receive", move |_| {
-            let source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
-            let mut source = zstd::stream::read::Decoder::new(source)?;
+            let mut source = ChunkReader { chunks: received, current: Some(io::Cursor::default()) };
             if is_repair {
+                let mut source = FrameReader::new(&mut source, None)?;
                 let root = StateView::decode(&mut source).map_err(io::Error::other)?;
                 check_end(source, root.applied(), &meta)?;
                 return Ok(Received::State(Box::new(root)));
@@ -257,6 +254,7 @@ impl Replication {
     pub(crate) async fn expire_snapshots(self: Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
+            self.replicators.drop_abandoned_transfers();
             self.local.applied_state.expire_outgoing_snapshot();
             self.snapshot_receiver
                 .drop_if(|_| self.snapshot_receiver.idle_time() >= SNAPSHOT_RESUME_TIME_MAX);
@@ -267,22 +265,20 @@ impl Replication {
 /// Copies the image of a state, and fails unless it is whole and ends where `meta` says. With `keeps_state`, returns
 /// the state.
 fn copy_checked(
-    source: &mut dyn Read,
-    sink: &mut dyn Write,
+    source: &mut dyn BufRead,
+    sink: &mut FrameWriter<'_>,
     meta: &Meta,
     keeps_state: bool,
 ) -> io::Result<Option<StateView>> {
-    let mut copy = BufReader::with_capacity(IMAGE_BUFFER_BYTES, Tee { source, sink, written: Ok(()) });
+    let mut image = FrameReader::new(source, Some(sink))?;
     let read = if keeps_state {
-        StateView::decode(&mut copy).map(|root| (root.applied(), Some(root)))
+        StateView::decode(&mut image).map(|root| (root.applied(), Some(root)))
     } else {
-        StateView::check(&mut copy).map(|applied| (applied, None))
+        StateView::check(&mut image).map(|applied| (applied, None))
     };
-    let checked = read.map_err(io::Error::other).and_then(|(applied, root)| {
-        check_end(&mut copy, applied, meta)?;
-        Ok(root)
-    });
-    copy.into_inner().written.and(checked)
+    let (applied, root) = read.map_err(io::Error::other)?;
+    check_end(image, applied, meta)?;
+    Ok(root)
 }
 
 fn check_end(mut rest: impl Read, applied: Option<Sequence>, meta: &Meta) -> io::Result<()> {
@@ -292,25 +288,6 @@ fn check_end(mut rest: impl Read, applied: Option<Sequence>, meta: &Meta) -> io:
     if rest.read(&mut [0])? == 0 { Ok(()) } else { Err(io::Error::other("trailing bytes")) }
 }
 
-/// Writes all that is read from it to `sink`.
-struct Tee<'a> {
-    source: &'a mut dyn Read,
-    sink: &'a mut dyn Write,
-    /// A failure of `sink` ends the stream. It is kept here, because it tells a full disk from a damaged image.
-    written: io::Result<()>,
-}
-
-impl Read for Tee<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.written.is_err() {
-            return Ok(0);
-        }
-        let len = self.source.read(out)?;
-        self.written = self.sink.write_all(&out[..len]);
-        Ok(len)
-    }
-}
-
 /// The received chunks as a stream, read on a separate thread.
 struct ChunkReader {
     chunks: mpsc::Receiver<Option<Vec<u8>>>,
@@ -318,13 +295,9 @@ struct ChunkReader {
     current: Option<io::Cursor<Vec<u8>>>,
 }
 
-impl Read for ChunkReader {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while let Some(current) = &mut self.current {
-            let read = current.read(out)?;
-            if read > 0 || out.is_empty() {
-                return Ok(read);
-            }
+impl BufRead for ChunkReader {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.current.as_ref().is_some_and(|current| !current.has_remaining()) {
             // A simulation decodes within a task, where even a call that need not wait must not be a blocking one.
             let next = match self.chunks.try_recv() {
                 Err(TryRecvError::Empty) => self.chunks.blocking_recv(),
@@ -333,25 +306,40 @@ impl Read for ChunkReader {
             let next = next.ok_or_else(|| io::Error::other("the transfer was abandoned"))?;
             self.current = next.map(io::Cursor::new);
         }
-        Ok(0)
+        Ok(self.current.as_ref().map_or(&[], Buf::chunk))
+    }
+
+    fn consume(&mut self, len: usize) {
+        if let Some(current) = &mut self.current {
+            current.advance(len);
+        }
     }
 }
 
-/// Splits what is written to it into chunks for the peer.
+impl Read for ChunkReader {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let len = self.fill_buf()?.read(out)?;
+        self.consume(len);
+        Ok(len)
+    }
+}
+
+/// Collects whole frames into chunks for the peer.
 struct ChunkWriter {
     chunk: Vec<u8>,
     chunks: mpsc::Sender<Vec<u8>>,
 }
 
-impl Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = SNAPSHOT_CHUNK_BYTES - self.chunk.len();
-        let taken = bytes.get(..room.min(bytes.len())).unwrap_or(bytes);
-        self.chunk.extend_from_slice(taken);
-        if self.chunk.len() == SNAPSHOT_CHUNK_BYTES {
+impl ChunkWriter {
+    fn add(&mut self, frame: Frame<'_>) -> io::Result<()> {
+        if self.chunk.len() + frame.size_bytes() > SNAPSHOT_CHUNK_BYTES {
             self.flush()?;
         }
-        Ok(taken.len())
+        if self.chunk.is_empty() {
+            self.chunk.reserve(SNAPSHOT_CHUNK_BYTES);
+        }
+        frame.append_to(&mut self.chunk);
+        Ok(())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -368,7 +356,7 @@ impl Write for ChunkWriter {
     }
 }
 
-type SendError = StreamingError<TypeConfig, Fatal<u64>>;
+pub(super) type SendError = StreamingError<TypeConfig, Fatal<u64>>;
 
 /// Sends a snapshot and returns when it is installed. With `is_repair`, the peer replaces its diverged state with it.
 pub(crate) async fn send_snapshot(
@@ -383,6 +371,7 @@ pub(crate) async fn send_snapshot(
     let Some(root) = snapshot.0 else { return Err(broken("the snapshot is empty")) };
     let id = transfer_id(&meta, &root, is_repair);
     let last = meta.last_log_id.map_or(0, |last| last.index);
+    let last_record = codec::record_index(meta.last_log_id);
     let sender = SnapshotSender { transport, peer };
     let mut acked = 0;
     match sender.send(&PartRequest::Begin { id, vote, meta, is_repair }).await? {
@@ -394,16 +383,26 @@ pub(crate) async fn send_snapshot(
         }
         _ => return Err(broken("the peer did not accept the snapshot")),
     }
-    let transfer = sent_snapshots.begin(peer);
+
+    let image_bytes = root.estimated_image_bytes();
+    let transfer = sent_snapshots.begin(peer, image_bytes);
+    let record_ack = |offset| {
+        // A node that is being repaired has the log already.
+        if !is_repair {
+            sent_snapshots.record_received(peer, last_record, image_bytes, offset);
+        }
+    };
+    record_ack(acked);
+
     let counter = Arc::clone(&transfer);
     let (chunks, ready) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
     let encoding = tokio::spawn(throttle::run("vaylix-send", move |_| {
-        let mut sink =
-            zstd::stream::write::Encoder::new(ChunkWriter { chunk: Vec::new(), chunks }, ZSTD_LEVEL)?;
-        root.encode(&mut counter.count(root.estimated_image_bytes(), &mut sink))?;
-        sink.finish()?.flush()
+        let mut writer = ChunkWriter { chunk: Vec::new(), chunks };
+        let mut add = |frame: Frame<'_>| writer.add(frame).map(|()| counter.count(frame.content_bytes()));
+        write_frames(&mut add, |image| snapshot_file::encode(&root, image, &|| ()))?;
+        writer.flush()
     }));
-    let len = match sender.send_parts(id, vote, ready, acked).await? {
+    let len = match sender.send_parts(id, vote, ready, acked, record_ack).await? {
         ControlFlow::Continue(len) => len,
         ControlFlow::Break(vote) => return Ok(SnapshotResponse::new(vote)),
     };
@@ -445,6 +444,7 @@ impl SnapshotSender<'_> {
         vote: Vote<u64>,
         mut chunks: mpsc::Receiver<Vec<u8>>,
         acked: u64,
+        record_ack: impl Fn(u64),
     ) -> Result<ControlFlow<Vote<u64>, u64>, SendError> {
         let send = |part: Part| async move {
             let sent_at = Instant::now();
@@ -470,7 +470,10 @@ impl SnapshotSender<'_> {
                     None => has_more = false,
                 },
                 Some((part, response, took)) = in_flight.next() => match response? {
-                    PartResponse::Next(expected) if expected >= part.end => window.record(took),
+                    PartResponse::Next(expected) if expected >= part.end => {
+                        window.record(took);
+                        record_ack(part.end);
+                    }
                     PartResponse::Next(_) if !part.is_next => {
                         window.close();
                         in_flight.push_front(send(Part { is_next: true, ..part }));
@@ -505,6 +508,6 @@ impl SnapshotSender<'_> {
     }
 }
 
-fn broken(why: impl ToString) -> SendError {
+pub(super) fn broken(why: impl ToString) -> SendError {
     StreamingError::Network(NetworkError::new(&io::Error::other(why.to_string())))
 }

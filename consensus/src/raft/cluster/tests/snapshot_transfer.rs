@@ -1,7 +1,11 @@
 //! Snapshots that do not arrive at the first attempt.
 
+use std::io;
+use std::sync::mpsc;
+use std::thread;
+
 use vaylix_engine::op::{Batch, Op};
-use vaylix_proto::{Command, Reply, SetOptions};
+use vaylix_proto::Reply;
 
 use super::trio::{CALM, ENDLESS, Trio, set, until};
 use crate::fault_injection::Fault;
@@ -22,23 +26,29 @@ fn noise(seed: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(VALUE_BYTES).collect()
 }
 
-/// First the chunk itself is lost, then the answer to it. The same happens to the first and the last message.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
+/// A cluster in which a node is down, and needs a snapshot of several chunks. Returns the leader and that node.
+async fn trio_with_a_lagging_node() -> (Trio, usize, usize) {
     let mut trio = Trio::start([CALM; 3]).await;
     let leader = trio.leader().await;
     let behind = (leader + 1) % 3;
     trio.await_applied(leader).await;
     trio.crash(behind);
     for at in 0..VALUES {
-        let set = Command::Set {
-            key: format!("k{at}").into(),
-            value: noise(at).into(),
-            options: SetOptions::default(),
-        };
-        assert_eq!(trio.propose(leader, set).await, Ok(Reply::Ok));
+        assert_eq!(trio.propose(leader, set(&format!("k{at}"), noise(at))).await, Ok(Reply::Ok));
     }
     trio.node(leader).snapshot().await.unwrap();
+    (trio, leader, behind)
+}
+
+async fn expect_equal_digests(trio: &Trio) {
+    let digest = |node| trio.rpc_handler(node).0.local.applied_state.reader().root().digest();
+    until("the digests are equal", || (digest(0) == digest(1) && digest(1) == digest(2)).then_some(())).await;
+}
+
+/// First the chunk itself is lost, then the answer to it. The same happens to the first and the last message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
+    let (mut trio, leader, behind) = trio_with_a_lagging_node().await;
     trio.lose_snapshots();
     trio.start_node(behind).await;
     trio.await_applied(leader).await;
@@ -53,6 +63,73 @@ async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
     for at in 0..VALUES {
         assert!(view.reader.get(&format!("k{at}"), view.now_ms).as_deref() == Some(&*noise(at)), "k{at}");
     }
+    expect_equal_digests(&trio).await;
+}
+
+/// Starts the lagging node, and returns when its transfer is stuck at its disk. It goes on when the result is dropped.
+async fn begin_stuck_transfer(trio: &mut Trio, leader: usize, behind: usize) -> mpsc::Sender<()> {
+    trio.starve(behind);
+    trio.start_node(behind).await;
+
+    let meta = trio.rpc_handler(leader).0.local.applied_state.view().unwrap().meta;
+    let applied_state = trio.rpc_handler(behind).0.local.applied_state.clone();
+    let (has_begun, begun) = tokio::sync::oneshot::channel();
+    let (obstacle, removed) = mpsc::channel();
+    thread::spawn(move || {
+        applied_state.store_received(&meta, move |_| {
+            has_begun.send(()).unwrap();
+            removed.recv().map_err(io::Error::other)
+        })
+    });
+    begun.await.unwrap();
+
+    trio.heal();
+    until("a chunk has arrived", || trio.node(behind).status().cluster?.incoming_bytes).await;
+    obstacle
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_after_a_snapshot_is_kept_until_its_receiver_has_caught_up() {
+    let (mut trio, leader, behind) = trio_with_a_lagging_node().await;
+    let obstacle = begin_stuck_transfer(&mut trio, leader, behind).await;
+    let wal = trio.rpc_handler(leader).0.local.log_store.wal().clone();
+    let purged = wal.purged();
+    trio.set_through(&[leader], "during").await;
+    trio.node(leader).snapshot().await.unwrap();
+    assert_eq!(wal.purged(), purged);
+
+    drop(obstacle);
+    expect_equal_digests(&trio).await;
+    assert_eq!(trio.node(behind).status().snapshots.taken, 1, "it needed another snapshot");
+    let sent = &trio.rpc_handler(leader).0.local.applied_state.sent_snapshots;
+    until("no log is kept", || sent.needed_log(0, |_| 0).is_none().then_some(())).await;
+    trio.set_through(&[leader], "after").await;
+    trio.node(leader).snapshot().await.unwrap();
+    assert_ne!(wal.purged(), purged);
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_lacks_space_keeps_no_log_for_a_transfer() {
+    let (mut trio, leader, behind) = trio_with_a_lagging_node().await;
+    let obstacle = begin_stuck_transfer(&mut trio, leader, behind).await;
+    let local = trio.rpc_handler(leader).0.local.clone();
+    trio.set_through(&[leader], "during").await;
+    trio.node(leader).snapshot().await.unwrap();
+    let covered = local.applied_state.stored_index();
+    let is_purged = || local.log_store.wal().purged().is_some_and(|purged| purged.index >= covered);
+    assert!(!is_purged());
+
+    trio.set_through(&[leader], "full").await;
+    let meta = local.applied_state.view().unwrap().meta;
+    assert!(local.applied_state.store_received(&meta, |_| Err(io::ErrorKind::StorageFull.into())).is_err());
+    local.applied_state.snapshot_due.notify_one();
+    until("the log is purged", || is_purged().then_some(())).await;
+
+    local.applied_state.forget_lack_of_snapshot_space();
+    drop(obstacle);
+    expect_equal_digests(&trio).await;
+    trio.stop().await;
 }
 
 /// Appends entries that set `lost` on a leader that is cut off. Returns the index of the last entry.

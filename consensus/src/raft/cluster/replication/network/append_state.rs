@@ -131,11 +131,16 @@ impl AppendState {
         self.last_acked = before.or(Some((vote, last)));
     }
 
+    /// Whether the peer has ever acknowledged this entry under this vote.
+    pub(super) fn has_acknowledged(&self, vote: Vote<u64>, entry: Option<LogId<u64>>) -> bool {
+        self.last_acked
+            .is_some_and(|(sent_under, last_acked)| sent_under == vote && entry <= Some(last_acked))
+    }
+
     /// Whether the peer lacks entries that it had acknowledged. openraft does not expect that and must not
     /// see it. The next heartbeat tells the peer, which then exits.
     pub(super) fn has_log_regressed(&self, vote: Vote<u64>, missing: Option<LogId<u64>>) -> bool {
-        self.last_acked
-            .is_some_and(|(sent_under, last_acked)| sent_under == vote && missing <= Some(last_acked))
+        self.has_acknowledged(vote, missing)
     }
 
     /// Whether the peer has acknowledged the entry that this message follows.

@@ -12,6 +12,8 @@ use vaylix_engine::state::State;
 
 use super::*;
 use crate::leadership::LeadershipState;
+use crate::limits::SNAPSHOT_RESUME_TIME_MAX;
+use crate::raft::cluster::peers::{PartRequest, PartResponse, decode};
 use crate::raft::snapshot_file::PreviousSnapshot;
 use crate::raft::{EntryBody, Image};
 use crate::transport::PeerResponseFuture;
@@ -156,4 +158,86 @@ fn a_peer_that_lacks_what_it_had_is_noticed() {
     assert!(!append_state.has_log_regressed(vote(), Some(id(6))), "it never said that it had this one");
     let later = Vote::new_committed(LEADERSHIP.term + 1, LEADERSHIP.node);
     assert!(!append_state.has_log_regressed(later, Some(id(5))), "another leader may have replaced it since");
+}
+
+/// A peer that stores a snapshot, and installs it once `proceed` is notified.
+#[derive(Default)]
+struct Receiving {
+    begun: AtomicUsize,
+    has_all: Notify,
+    proceed: Notify,
+}
+
+impl PeerTransport for Receiving {
+    fn call<'a>(&'a self, _: &'a Peer, _: PeerCall, body: Bytes, _: Duration) -> PeerResponseFuture<'a> {
+        Box::pin(async move {
+            Ok(encode(&match decode(&body).unwrap() {
+                PartRequest::Begin { .. } => {
+                    self.begun.fetch_add(1, Ordering::Relaxed);
+                    PartResponse::Next(0)
+                }
+                PartRequest::Part { offset, bytes, .. } => PartResponse::Next(offset + bytes.len() as u64),
+                PartRequest::End { .. } => {
+                    self.has_all.notify_one();
+                    self.proceed.notified().await;
+                    PartResponse::Installed
+                }
+            }))
+        })
+    }
+}
+
+/// A leader whose transfer openraft has cancelled before the peer has installed the snapshot.
+struct Cancelled {
+    peer: Arc<Receiving>,
+    replicators: PeerReplicators,
+    _fixture: Fixture,
+}
+
+impl Cancelled {
+    async fn new() -> Self {
+        let fixture = Fixture::new();
+        let peer = Arc::new(Receiving::default());
+        let replicators = PeerReplicators::new(peer.clone(), fixture.replicator.applied_state.clone());
+        let this = Self { peer: peer.clone(), replicators, _fixture: fixture };
+        let cancel = async move {
+            peer.has_all.notified().await;
+            ReplicationClosed::new("a new membership")
+        };
+        assert!(!this.request(cancel).await);
+        this
+    }
+
+    async fn request(&self, cancel: impl Future<Output = ReplicationClosed> + Send + 'static) -> bool {
+        let meta = codec::snapshot_meta(id(5), StoredMembership::default());
+        let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(State::new().root()))) };
+        let mut replicator = self.replicators.replicator_for(2, &Member::default());
+        replicator.full_snapshot(vote(), snapshot, cancel, RPCOption::new(PATIENCE)).await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_goes_on_when_openraft_requests_it_again() {
+    let leader = Cancelled::new().await;
+    leader.replicators.drop_abandoned_transfers();
+    leader.peer.proceed.notify_one();
+    for _ in 0..2 {
+        assert!(timeout(PATIENCE, leader.request(std::future::pending())).await.unwrap());
+        assert_eq!(leader.peer.begun.load(Ordering::Relaxed), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_view_is_kept_while_its_transfer_runs_and_not_after_it_was_abandoned() {
+    let leader = Cancelled::new().await;
+    let applied_state = &leader.replicators.applied_state;
+    tokio::time::pause();
+    tokio::time::advance(2 * SNAPSHOT_RESUME_TIME_MAX).await;
+    // The state is empty, so it has no other view.
+    assert!(applied_state.outgoing_snapshot(0).is_some());
+
+    for _ in 0..2 {
+        leader.replicators.drop_abandoned_transfers();
+    }
+    assert!(applied_state.outgoing_snapshot(0).is_none());
 }
