@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use vaylix_consensus::recover::Request;
 use vaylix_engine::replacement;
@@ -164,16 +165,23 @@ fn milestones(request: &Request, leader: &Node, expected: &[String]) -> Vec<Stri
     lines
 }
 
-/// Tries each node, so that one which cannot join does not keep the others out.
+/// Adds all nodes at once, so that they receive the data at the same time.
 async fn add(local: &LocalNode, leader: &Node, nodes: &[&Node]) -> Wait {
     let members = &leader.report.members;
-    let mut reason = "nodes are joining".to_owned();
+    let mut additions = JoinSet::new();
     for node in nodes {
-        match local.caller.add(&leader.seed, members, &node.seed, node.report.node).await {
-            Ok(()) => break,
-            Err(error) => reason = format!("{} has not joined: {}", node.seed.name, error.reason),
-        }
+        let caller = local.caller.clone();
+        let leader = leader.seed.clone();
+        let members = members.clone();
+        let seed = node.seed.clone();
+        let id = node.report.node;
+        additions.spawn(async move {
+            let added = caller.add(&leader, &members, &seed, id).await;
+            added.map_err(|error| format!("{} has not joined: {}", seed.name, error.reason))
+        });
     }
+    let failures = additions.join_all().await.into_iter().filter_map(Result::err);
+    let reason = failures.min().unwrap_or_else(|| "nodes are joining".to_owned());
 
     // A learner is receiving the data, which takes about as long as the restore.
     let is_learner = |node: &&Node| members.iter().any(|member| member.node == node.report.node);

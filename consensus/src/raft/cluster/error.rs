@@ -56,6 +56,8 @@ pub(crate) enum ClusterError {
     InterruptedChange,
     #[error("{name} is a non-voting member and is still {behind} entries behind; retry later")]
     StillBehind { name: String, behind: u64 },
+    #[error("{0} was removed or replaced while it was catching up")]
+    RemovedWhileJoining(String),
     #[error("the member is the only voter")]
     OnlyVoter,
     #[error(

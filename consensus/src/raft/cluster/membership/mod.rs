@@ -2,7 +2,8 @@
 //!
 //! - Before it writes anything, the leader asks a new member at its address for its identity; both sides prove that
 //!   they know the cluster secret. The node joins as a learner and becomes a voter when it has caught up (Raft thesis
-//!   §4.2.1), so no commit has to wait for it to catch up.
+//!   §4.2.1), so no commit has to wait for it to catch up. Learners catch up without the membership lock, several at
+//!   once, and get their votes in turn. A learner that is removed or replaced meanwhile gets none.
 //! - A voter is removed only if a majority of the remaining voters can write to disk now.
 //! - A leader that is to be removed transfers its leadership first, and asks the new leader to remove it.
 //! - Voters change in two entries (joint consensus, Raft thesis §4.3). Between them, decisions need majorities of both
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics};
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::delay::BootstrapDelay;
@@ -116,15 +118,12 @@ impl Membership {
     pub(crate) async fn join(&self, name: &str, address: &str) -> ClusterResult {
         let node = self.check_new_member(name, address).await?.node;
         let member = Member::new(name, address);
-        // Waits for a change in progress, because the node may be joining at its own request.
-        let guard = timeout(CATCH_UP_TIME_MAX, self.lock.lock()).await;
-        let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
+        let guard = self.wait_for_lock().await?;
         if !self.namesakes(name, node).is_empty() {
             drop(guard);
             return self.replace(node, member).await;
         }
-        self.finish_joint_config().await?;
-        self.promote_to_voter(node, member, &[]).await
+        self.make_voter(guard, node, member, &[]).await
     }
 
     /// Removes the node called `name`, with all its ids, or a [former] member that has not joined yet.
@@ -224,28 +223,37 @@ impl Membership {
     }
 
     /// Locks the membership for one change, after finishing an interrupted one.
-    pub(crate) async fn lock_membership(&self) -> ClusterResult<tokio::sync::MutexGuard<'_, ()>> {
+    pub(crate) async fn lock_membership(&self) -> ClusterResult<MutexGuard<'_, ()>> {
         let guard = self.lock.try_lock().map_err(|_| ClusterError::ChangeInProgress)?;
         self.finish_joint_config().await?;
         Ok(guard)
     }
 
-    /// Waits until `node` has caught up as a learner, then makes it a voter in place of the members `replaced`.
-    async fn promote_to_voter(&self, node: u64, member: Member, replaced: &[u64]) -> ClusterResult {
-        let listed = self.peers.member(node);
-        let member = Member { awaited: former::awaited(&self.peers.members()).cloned(), ..member };
-        let is_current =
-            listed.as_ref().is_some_and(|listed| listed.member.has_same_name_and_address(&member));
-        let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
-        let (dropped, kept): (Vec<_>, Vec<_>) = self.peers.members().into_iter().partition(is_dropped);
-        if !is_current || !dropped.is_empty() {
-            let mut nodes = BTreeMap::from_iter(kept.into_iter().map(|other| (other.node, other.member)));
-            nodes.insert(node, member.clone());
-            self.commit_membership(ChangeMembers::ReplaceAllNodes(nodes), true).await?;
-        }
-        if !listed.is_some_and(|listed| listed.voter) {
-            self.wait_until_caught_up(node, &member).await?;
-        }
+    /// The same, but waits for a change in progress, because several nodes may be joining.
+    async fn wait_for_lock(&self) -> ClusterResult<MutexGuard<'_, ()>> {
+        let guard = timeout(CATCH_UP_TIME_MAX, self.lock.lock()).await;
+        let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
+        self.finish_joint_config().await?;
+        Ok(guard)
+    }
+
+    /// Makes `node` a voter in place of the members `replaced`. Unlocks the membership while the node catches up.
+    async fn make_voter(
+        &self,
+        guard: MutexGuard<'_, ()>,
+        node: u64,
+        member: Member,
+        replaced: &[u64],
+    ) -> ClusterResult {
+        let name = member.name.clone();
+        self.list_member(node, member, replaced).await?;
+        let _guard = if self.peers.member(node).is_some_and(|listed| listed.voter) {
+            guard
+        } else {
+            drop(guard);
+            self.lock_when_caught_up(node, name).await?
+        };
+
         let mut voters = self.peers.voters_without(replaced);
         voters.insert(node);
         if voters == self.peers.voters_without(&[]) {
@@ -254,21 +262,55 @@ impl Membership {
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
     }
 
-    async fn wait_until_caught_up(&self, node: u64, member: &Member) -> ClusterResult {
+    /// Adds `node` as a learner, or updates its address, and drops the learners among `replaced`. The membership must
+    /// be locked.
+    async fn list_member(&self, node: u64, member: Member, replaced: &[u64]) -> ClusterResult {
+        let members = self.peers.members();
+        let member = Member { awaited: former::awaited(&members).cloned(), ..member };
+        let is_current =
+            self.peers.member(node).is_some_and(|listed| listed.member.has_same_name_and_address(&member));
+        let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
+        let (dropped, kept): (Vec<_>, Vec<_>) = members.into_iter().partition(is_dropped);
+        if is_current && dropped.is_empty() {
+            return Ok(());
+        }
+
+        if kept.iter().any(|other| !other.voter && other.node != node && !self.is_silent(other.node)) {
+            tracing::info!(name = %member.name, "adding a member while another one catches up");
+        }
+        let mut nodes = BTreeMap::from_iter(kept.into_iter().map(|other| (other.node, other.member)));
+        nodes.insert(node, member);
+        self.commit_membership(ChangeMembers::ReplaceAllNodes(nodes), true).await
+    }
+
+    /// Locks the membership at a moment when the learner is listed, responds and has caught up.
+    async fn lock_when_caught_up(&self, node: u64, name: String) -> ClusterResult<MutexGuard<'_, ()>> {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         let mut catch_up = CatchUp::default();
         loop {
             let log = self.local.log_positions(node);
-            if catch_up.is_near(&log, PROMOTION_LAG, Instant::now()) {
-                return Ok(());
-            }
+            // In an idle cluster, a learner stays near after it has failed.
+            let is_ready = catch_up.is_near(&log, PROMOTION_LAG, Instant::now()) && !self.is_silent(node);
+            let guard = if is_ready { self.lock.try_lock().ok() } else { None };
             if !self.local.state.is_elected() {
                 // No entry is in flight, so the next leader can go on.
                 return Err(ClusterError::NotLeader);
             }
+            if self.peers.member(node).is_none() {
+                return Err(ClusterError::RemovedWhileJoining(name));
+            }
+            if let Some(guard) = guard {
+                self.finish_joint_config().await?;
+                return Ok(guard);
+            }
+
             if Instant::now() >= deadline {
                 let behind = log.last.unwrap_or(0) - log.matched.unwrap_or(0);
-                return Err(ClusterError::StillBehind { name: member.name.clone(), behind });
+                return Err(if is_ready {
+                    ClusterError::ChangeInProgress
+                } else {
+                    ClusterError::StillBehind { name, behind }
+                });
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -284,7 +326,13 @@ impl Membership {
             () = self.local.state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
         };
         match written {
-            Ok(_) => Ok(()),
+            // openraft may respond before it publishes the membership, from which the next change is computed.
+            Ok(response) => {
+                let mut metrics = self.local.raft.server_metrics();
+                let published =
+                    metrics.wait_for(|metrics| *metrics.membership_config.log_id() >= Some(response.log_id));
+                published.await.map(drop).map_err(|_stopped| ClusterError::Stopping)
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(ClusterError::NotLeader),
             Err(error) => Err(ClusterError::failed(error)),
         }
@@ -342,7 +390,7 @@ impl Membership {
     /// member that it still expects, because a removal ends that.
     pub(crate) async fn admit(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
-        let _guard = self.lock_membership().await?;
+        let guard = self.wait_for_lock().await?;
         let found = self.check_new_member(&member.name, &member.addr).await?;
         if found.node != node || !self.namesakes(&member.name, node).is_empty() {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
@@ -364,13 +412,13 @@ impl Membership {
             return Err(ClusterError::MemberDown(down.member.name));
         }
         tracing::info!(name = %member.name, address = %member.addr, "adding a node that requested to join");
-        self.promote_to_voter(node, member, &[]).await
+        self.make_voter(guard, node, member, &[]).await
     }
 
     /// Replaces all other members of the same name, whose disks are lost, with `node`.
     pub(crate) async fn replace(&self, node: u64, member: Member) -> ClusterResult {
         self.local.leadership()?;
-        let _guard = self.lock_membership().await?;
+        let guard = self.wait_for_lock().await?;
         let mut former = self.namesakes(&member.name, node);
         if former.is_empty() {
             let is_done =
@@ -393,6 +441,6 @@ impl Membership {
             name = %member.name, ?former, new = node,
             "member is rejoining without data: adding it under a new id"
         );
-        self.promote_to_voter(node, member, &former).await
+        self.make_voter(guard, node, member, &former).await
     }
 }

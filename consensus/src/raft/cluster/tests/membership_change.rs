@@ -10,6 +10,7 @@ use vaylix_proto::{Command, Reply};
 use super::trio::{BRISK, CALM, HASTY, PATIENCE, Trio, until};
 use crate::config::Timing;
 use crate::raft::Member;
+use crate::raft::cluster::thresholds::PROMOTION_LAG;
 
 /// A joint configuration must not last: every decision needs majorities of two sets of voters.
 #[tokio::test]
@@ -91,6 +92,40 @@ async fn a_replacement_that_loses_its_disk_again_leaves_one_member_of_its_name()
         assert!(members.len() <= 4, "an earlier learner has stayed: {members:?}");
     }
     wait_for_three_voters(&trio).await;
+}
+
+#[tokio::test]
+async fn a_learner_that_is_behind_delays_no_other_change_and_gets_no_vote_after_its_removal() {
+    let trio = Trio::start([CALM; 3]).await;
+    let leader = trio.node(0);
+    for name in ["n1", "n2"] {
+        leader.remove(name).await.unwrap();
+    }
+    let is_voter = |name: &str| {
+        let members = leader.status().cluster?.members;
+        members.iter().find(|member| member.name == name).map(|member| member.voter)
+    };
+
+    trio.starve(1);
+    for _ in 0..=PROMOTION_LAG {
+        trio.set_through(&[0], "v").await;
+    }
+    let mut slow = leader.join("n1", "1");
+    let other_changes = async {
+        until("n1 is a learner", || is_voter("n1")).await;
+        leader.join("n2", "2").await.unwrap();
+        assert_eq!([is_voter("n1"), is_voter("n2")], [Some(false), Some(true)]);
+    };
+    tokio::select! {
+        ended = &mut slow => panic!("n1 has got no entry: {ended:?}"),
+        () = other_changes => {}
+    }
+
+    leader.remove("n1").await.unwrap();
+    trio.heal();
+    let refusal = slow.await.unwrap_err().to_string();
+    assert!(refusal.contains("n1 was removed"), "{refusal}");
+    assert_eq!(is_voter("n1"), None);
 }
 
 /// Releases up to 0.14 have left such clusters.
