@@ -345,7 +345,7 @@ async fn add_member(client: &mut Client, message: AddMemberRequest) -> Result<Ad
         })
     };
     let begun = Instant::now();
-    let mut left = u64::MAX;
+    let mut before = None;
     loop {
         let progress = Progress::new(format!("{name} is catching up"), 0);
         match long_call::call(client, Kind::LONG_CHANGE, message.clone(), progress, measure).await {
@@ -355,13 +355,41 @@ async fn add_member(client: &mut Client, message: AddMemberRequest) -> Result<Ad
                 tokio::time::sleep(CHANGE_RETRY_EVERY).await;
             }
             Err(Error::Refused(refusal)) if refusal.message.ends_with(STILL_BEHIND) => {
-                let share = leader_status(client.clone()).await.as_ref().and_then(measure);
-                match share.map(|share| share.total.saturating_sub(share.done)) {
-                    Some(now_left) if now_left < left => left = now_left,
-                    _ => return Err(Error::Refused(refusal)),
+                let now = leader_status(client.clone()).await.and_then(|status| CatchUp::of(name, &status));
+                if !now.is_some_and(|now| before.is_none_or(|before| now.follows(before))) {
+                    return Err(Error::Refused(refusal));
                 }
+                before = now;
             }
             answer => return answer,
+        }
+    }
+}
+
+/// How far a new member has come.
+#[derive(Clone, Copy, Debug)]
+enum CatchUp {
+    Snapshot { sent_bytes: u64 },
+    Log { entries_left: u64 },
+}
+
+impl CatchUp {
+    fn of(name: &str, status: &NodeStatus) -> Option<Self> {
+        let member = status.members.iter().find(|member| member.name == name && !member.voter)?;
+        Some(match member.snapshot_transfer {
+            Some(transfer) => Self::Snapshot { sent_bytes: transfer.sent_bytes },
+            None => Self::Log { entries_left: status.last_index.saturating_sub(member.match_index?) },
+        })
+    }
+
+    /// Whether the member has made progress since `before`.
+    fn follows(self, before: Self) -> bool {
+        match (before, self) {
+            // The leader ends a transfer that stalls. One that remains and sends nothing is being loaded.
+            (Self::Snapshot { sent_bytes: before }, Self::Snapshot { sent_bytes }) => sent_bytes >= before,
+            (Self::Snapshot { .. }, Self::Log { .. }) => true,
+            (Self::Log { entries_left: before }, Self::Log { entries_left }) => entries_left < before,
+            (Self::Log { .. }, Self::Snapshot { .. }) => false,
         }
     }
 }
@@ -427,6 +455,18 @@ fn verification(last: Option<&StorageVerification>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_that_loads_its_snapshot_makes_progress_and_one_that_begins_again_does_not() {
+        let sent = |sent_bytes| CatchUp::Snapshot { sent_bytes };
+        let left = |entries_left| CatchUp::Log { entries_left };
+        for steps in [sent(10), sent(90), sent(90), left(5000), left(200)].windows(2) {
+            assert!(steps[1].follows(steps[0]), "{steps:?}");
+        }
+        for (before, now) in [(sent(90), sent(10)), (left(200), left(200)), (left(200), sent(10))] {
+            assert!(!now.follows(before), "{before:?}, {now:?}");
+        }
+    }
 
     #[test]
     fn a_silent_member_is_down() {
