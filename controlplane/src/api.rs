@@ -101,7 +101,7 @@ operations! {
         GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
         POST "/v1/archive/flush" [Leader Long] => flush_archive(FlushArchiveRequest) = archive::flush;
         POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
-        POST "/v1/archive/restore" [Leader Long] =>
+        POST "/v1/archive/restore" [Leader Bulk] =>
             restore_prefix(RestorePrefixRequest) = archive::restore_prefix;
     }
     service AuditService {

@@ -58,6 +58,7 @@ mod probes;
 mod query;
 mod recent_delays;
 mod request_metrics;
+mod request_timeout;
 mod server;
 mod service;
 mod settings;

@@ -37,6 +37,7 @@ use crate::limits::{
 };
 use crate::permits::{PermitSlot, Permits};
 use crate::request_metrics::Protocol;
+use crate::request_timeout::unless_stalled;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Marks a read that no leader has confirmed.
@@ -162,7 +163,7 @@ impl Middleware {
         {
             return Err(ApiError::too_large(bytes_max));
         }
-        let time_max = time_max(&request, route.time_max);
+        let requested_timeout = requested_timeout(&request);
         let peer = network(auth.connection.peer.ip());
         let login = if audience == Audience::Users { auth.known_login() } else { None };
         let sender = login.as_ref().map_or(User::at(peer), |login| claim_of(login).user);
@@ -227,8 +228,12 @@ impl Middleware {
                 }
             }
         };
-        let answer = timeout(time_max, answer).await;
-        let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))??;
+        let progress = || {
+            let access = route.uses_backup_files.then(|| self.lifecycle.access()).flatten();
+            access.map_or(0, |access| access.backups.progress())
+        };
+        let answer = unless_stalled(route.time_max, requested_timeout, progress, answer).await;
+        let Ok(mut response) = answer.ok_or_else(|| ApiError::deadline_exceeded(route.may_change))??;
         for line in set_cookie_headers.lock().drain(..) {
             response.headers_mut().append(header::SET_COOKIE, line);
         }
@@ -398,10 +403,9 @@ fn announced_len(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// The timeout of a request: that of the client, but at most the limit of its route.
-fn time_max(request: &Request<Body>, time_limit: Duration) -> Duration {
-    let requested = request.headers().get("grpc-timeout").and_then(|value| value.to_str().ok());
-    requested.and_then(grpc_timeout).map_or(time_limit, |requested| requested.min(time_limit))
+/// The timeout that the client has set.
+fn requested_timeout(request: &Request<Body>) -> Option<Duration> {
+    grpc_timeout(request.headers().get("grpc-timeout")?.to_str().ok()?)
 }
 
 /// The time in a `grpc-timeout`: up to eight digits and a unit.

@@ -20,8 +20,8 @@ use crate::auth::RequestAuth;
 use crate::binary_keys;
 use crate::error::{ApiError, Result};
 use crate::limits::{
-    BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX,
-    VALUE_BODY_BYTES_MAX,
+    BODY_BYTES_MAX, BULK_REQUEST_TIME_MAX, LARGE_BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX,
+    REQUEST_TIME_MAX, VALUE_BODY_BYTES_MAX,
 };
 use crate::service::{access, keys, prefixes};
 
@@ -40,6 +40,8 @@ pub(crate) enum Mark {
     Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
     Long,
+    /// Its time grows with the data, and its steps have their own stall timeouts.
+    Bulk,
     /// It changes nothing, although its method is POST.
     ReadOnly,
     /// Its request may contain the value of a key.
@@ -108,6 +110,9 @@ impl Operation {
     }
 
     pub(crate) fn time_max(&self) -> Duration {
+        if self.is(Mark::Bulk) {
+            return BULK_REQUEST_TIME_MAX;
+        }
         if self.is(Mark::Long) { LONG_REQUEST_TIME_MAX } else { REQUEST_TIME_MAX }
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Route {
     pub(crate) audience: Audience,
     /// How long the handler may take to begin its response.
     pub(crate) time_max: Duration,
+    /// Whether progress with backup files restarts that time.
+    pub(crate) uses_backup_files: bool,
     /// The longest body; `None` for one that the handler reads as it arrives, such as a backup.
     pub(crate) body_bytes_max: Option<usize>,
     /// Whether it may change something, so that a repetition matters.
@@ -57,6 +59,7 @@ const READ: Route = Route {
     method: Method::GET,
     audience: Audience::Users,
     time_max: REQUEST_TIME_MAX,
+    uses_backup_files: false,
     body_bytes_max: Some(BODY_BYTES_MAX),
     may_change: false,
     ignores_credentials: false,
@@ -68,7 +71,7 @@ const READ: Route = Route {
 const PUBLIC: Route = Route { audience: Audience::Public, ..READ };
 const EVENT_STREAM: Route = Route { is_event_stream: true, ..READ };
 const PROBE: Route = Route { audience: Audience::Probes, is_traced: false, ..READ };
-const DOWNLOAD: Route = Route { time_max: LONG_REQUEST_TIME_MAX, ..READ };
+const DOWNLOAD: Route = Route { time_max: LONG_REQUEST_TIME_MAX, uses_backup_files: true, ..READ };
 const UPLOAD: Route =
     Route { method: Method::PUT, time_max: UPLOAD_TIME_MAX, body_bytes_max: None, may_change: true, ..READ };
 const UNKNOWN: Route = Route { may_change: true, ..READ };
@@ -117,6 +120,7 @@ impl Route {
             path: operation.grpc_path,
             method: Method::POST,
             time_max: operation.time_max(),
+            uses_backup_files: operation.service == "BackupService" && operation.is(Mark::Long),
             body_bytes_max: Some(operation.body_bytes_max()),
             may_change: operation.may_change(),
             ignores_credentials: operation.is(Mark::Open),
@@ -212,6 +216,11 @@ mod tests {
         assert_eq!(find(&Method::PUT, "/v1/backups/b/content").time_max, UPLOAD_TIME_MAX);
         assert_eq!(find(&Method::POST, grpc::UPLOAD_BACKUP).time_max, UPLOAD_TIME_MAX);
         assert_eq!(find(&Method::GET, "/v1/cluster/members").time_max, REQUEST_TIME_MAX);
+        for path in ["/v1/backups", "/v1/backups/b/restore", "/vaylix.admin.v1.BackupService/RestoreBackup"] {
+            assert!(find(&Method::POST, path).uses_backup_files, "{path}");
+        }
+        assert!(!find(&Method::POST, "/v1/cluster/members").uses_backup_files);
+        assert!(find(&Method::POST, "/v1/archive/restore").time_max > LONG_REQUEST_TIME_MAX);
         let key = |method, query| find(&method, "/v1/keys/k").for_query(query).time_max;
         assert_eq!(key(Method::GET, Some("wait=60s&after=x-1")), WAITING_REQUEST_TIME_MAX);
         for (method, query) in
