@@ -48,6 +48,7 @@ mod node;
 pub mod offline;
 mod pace;
 mod parts;
+mod pitr_window;
 mod proposal;
 mod queue;
 mod raft;

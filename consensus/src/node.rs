@@ -32,6 +32,7 @@ use crate::lease_keeper::{LeaseKeeper, for_one_entry};
 use crate::limits::LEASE_TTL_MIN;
 use crate::log_time::watch_clock;
 use crate::parts::Parts;
+use crate::pitr_window::PitrWindow;
 use crate::proposal::{Change, Proposal};
 use crate::queue;
 use crate::raft::cluster::error::ClusterError;
@@ -115,6 +116,7 @@ impl Node {
             node: node.clone(),
             retained_segments: config.retained_segments,
             pitr: config.pitr,
+            pitr_window: PitrWindow::new(&config),
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
         });
@@ -964,6 +966,7 @@ impl Node {
                 taken_ms: stored.info.time_ms,
             }),
             snapshots: inner.node.applied_state.snapshot_counts(),
+            pitr_missing_ms: inner.snapshots.pitr_window.missing_ms(),
             log_bytes_since_snapshot: inner.node.applied_state.log_bytes_since_snapshot(),
             batches,
             sweeps,

@@ -19,6 +19,7 @@ use crate::error::{RepairError, SnapshotError};
 use crate::host;
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::parts::Parts;
+use crate::pitr_window::PitrWindow;
 use crate::raft::applied_state::{Stored, View};
 use crate::raft::sent_snapshots::NeededLog;
 use crate::raft::{self, codec};
@@ -63,6 +64,7 @@ pub(crate) struct Snapshots {
     pub(crate) node: Arc<Parts>,
     pub(crate) retained_segments: usize,
     pub(crate) pitr: Retention,
+    pub(crate) pitr_window: PitrWindow,
     /// The time between periodic snapshots.
     pub(crate) interval: Option<Duration>,
     /// Allows one snapshot at a time.
@@ -488,6 +490,7 @@ impl Snapshots {
     async fn retain(&self, retention: Retention) -> Option<u64> {
         let node = self.node.clone();
         let now_ms = host::wall_ms();
+        let retained_bytes = self.pitr_window.retained_log_bytes;
         let retained = throttle::run("vaylix-snapshot", move |throttle| {
             let listing = snapshot::list(&node.dir)?;
             for error in &listing.unreadable {
@@ -497,16 +500,28 @@ impl Snapshots {
             let log_bytes = |after, up_to| node.wal.segment_bytes(after, up_to);
             let pause = || throttle.pause_if_busy(node.applied_state.throttle_factor());
             let is_intact = |path: &_| snapshot::is_intact(path, &node.keyring, pause);
-            let kept = snapshot::retain(&listing, retention, now_ms, log_begins_after, log_bytes, is_intact);
+            let kept = snapshot::retain(
+                &listing,
+                retention,
+                now_ms,
+                log_begins_after,
+                retained_bytes,
+                log_bytes,
+                is_intact,
+            );
             let Some(kept) = kept else { return Ok(None) };
             snapshot::remove_older(&node.dir, &kept.removable)?;
-            Ok::<_, StorageError>(Some(kept.log_after))
+            Ok::<_, StorageError>(Some(kept))
         });
-        retained.await.map_err(StorageError::from).flatten().unwrap_or_else(|error| {
+        let kept = retained.await.map_err(StorageError::from).flatten().unwrap_or_else(|error| {
             // The new snapshot is safe. What should have been deleted is deleted after the next one.
             tracing::error!(%error, "failed to delete expired snapshots and segments; will retry");
             None
-        })
+        })?;
+        if let Some(time_ms) = kept.shortened_to_ms {
+            self.pitr_window.record_deletion(time_ms);
+        }
+        Some(kept.log_after)
     }
 }
 

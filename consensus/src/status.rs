@@ -77,6 +77,8 @@ pub struct Status {
     pub snapshot: Option<SnapshotStatus>,
     /// Counters of snapshots since the start.
     pub snapshots: SnapshotCounts,
+    /// How much of the point-in-time recovery window this process has deleted for lack of space, in milliseconds.
+    pub pitr_missing_ms: u64,
     /// Bytes of log on disk that a restart would have to apply.
     pub log_bytes_since_snapshot: u64,
     /// Counters of the engine worker since the start.

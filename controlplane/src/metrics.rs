@@ -265,6 +265,11 @@ fn storage(page: &mut Page, report: &MetricsReport) {
         ),
         ("vaylix_snapshot_failures", "Failed snapshots since startup.", status.snapshots.failed),
         (
+            "vaylix_pitr_missing_seconds",
+            "Part of the point-in-time recovery window that was deleted for lack of space since startup.",
+            status.pitr_missing_ms.div_ceil(1000),
+        ),
+        (
             "vaylix_storage_findings",
             "Problems found by the last storage verification. Also 0 if none has run yet, in which case \
              vaylix_storage_verified_timestamp_seconds is absent.",

@@ -190,7 +190,7 @@ fn write_history(steps: &[Step], retention: Retention) -> TestHistory {
                 let log_bytes = |after, up_to| wal.segment_bytes(after, up_to);
                 let now_ms = time_ms(index) + 500;
                 let kept =
-                    snapshot::retain(&listing, retention, now_ms, purged, log_bytes, |_| true).unwrap();
+                    snapshot::retain(&listing, retention, now_ms, purged, 0, log_bytes, |_| true).unwrap();
                 snapshot::remove_older(&dir, &kept.removable).unwrap();
                 if kept.log_after > purged {
                     let purged = RecordId { term: term(kept.log_after), leader: 7, index: kept.log_after };

@@ -4,12 +4,15 @@
 //! They are in `snapshots/`, each named by the last record it covers: `<index>.bin`. A start does not need them: damage
 //! in them is detected only when they are read.
 
+mod budget;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 use vaylix_proto::Code;
 
+use self::budget::Budget;
 use super::stream::Header;
 use crate::disk::{file_len, if_exists, list_directory};
 use crate::error::{Result, StorageError, failed_to};
@@ -162,7 +165,7 @@ pub struct Retention {
     /// Every state of this period can be restored, in ms; 0 keeps only the last snapshot.
     pub age_ms: u64,
     /// The maximum size on disk of older snapshots and of the log before the last one, which limits that period; 0
-    /// keeps none.
+    /// keeps none. That log does not count while the node retains all of it anyway.
     pub bytes: u64,
 }
 
@@ -184,36 +187,41 @@ pub struct RetentionPlan {
     pub log_after: u64,
     /// Older snapshots to remove.
     pub removable: Vec<PathBuf>,
+    /// If the plan gives up the oldest states: the time of the snapshot with which the history now begins.
+    pub shortened_to_ms: Option<u64>,
 }
 
 /// A state with which a restore can begin.
+#[derive(Clone, Copy)]
 struct Base<'a> {
     index: u64,
     time_ms: u64,
     size_bytes: u64,
     path: Option<&'a Path>,
+    is_readable: bool,
 }
 
 /// Decides which older snapshots, and how much of the log before the last one, are kept. `log_begins_after` is the last
 /// purged record, 0 when the log is complete and so continues the empty state; `log_bytes(after, up_to)` is the size of
-/// the log between two records. `is_intact` is asked about an older snapshot only if history would expire by
-/// age in its favour.
+/// the log between two records, and the node keeps `retained_log_bytes` of it whatever the plan says. `is_intact` is
+/// asked about an older snapshot only if history would expire by age in its favour.
 #[must_use]
 pub fn retain(
     listing: &Listing,
     retention: Retention,
     now_ms: u64,
     log_begins_after: u64,
+    retained_log_bytes: u64,
     log_bytes: impl Fn(u64, u64) -> u64,
     is_intact: impl Fn(&Path) -> bool,
 ) -> Option<RetentionPlan> {
     let base = |listed: &'_ SnapshotFile| {
         (listed.last.map_or(0, |last| last.index), listed.time_ms, listed.size_bytes)
     };
-    let (current, current_ms, _) = base(listing.last.as_ref()?);
+    let (current, current_ms, current_bytes) = base(listing.last.as_ref()?);
     let mut bases = Vec::new();
     if log_begins_after == 0 {
-        bases.push(Base { index: 0, time_ms: 0, size_bytes: 0, path: None });
+        bases.push(Base { index: 0, time_ms: 0, size_bytes: 0, path: None, is_readable: true });
     }
     let mut removable = Vec::new();
     for listed in &listing.older {
@@ -221,10 +229,10 @@ pub fn retain(
         if index < log_begins_after || index >= current {
             removable.push(listed.path.clone());
         } else {
-            bases.push(Base { index, time_ms, size_bytes, path: Some(&listed.path) });
+            bases.push(Base { index, time_ms, size_bytes, path: Some(&listed.path), is_readable: true });
         }
     }
-    bases.push(Base { index: current, time_ms: current_ms, size_bytes: 0, path: None });
+    bases.push(Base { index: current, time_ms: current_ms, size_bytes: 0, path: None, is_readable: true });
     // A snapshot without a readable header keeps its log, because the next read may succeed. It is no younger than its
     // successor, so it expires by that time. An intact file under a wrong name is the operator's, and stays.
     let unreadable = listing.unreadable.iter().filter(|error| error.is_io() || error.is_damage());
@@ -236,35 +244,39 @@ pub fn retain(
                 let time_ms = bases[next].time_ms;
                 // An unknown size must not make other history expire.
                 let size_bytes = file_len(path).unwrap_or(0);
-                bases.insert(next, Base { index, time_ms, size_bytes, path: Some(path) });
+                bases.insert(next, Base { index, time_ms, size_bytes, path: Some(path), is_readable: false });
             }
             _ => {}
         }
     }
 
+    let budget = Budget::new(retention, retained_log_bytes, current_bytes, log_bytes);
     let newest = bases.len() - 1;
-    let mut from = if retention.keeps_any() { 0 } else { newest };
-    let bytes_from = |from: usize| {
-        let snapshots: u64 = bases[from..].iter().map(|base| base.size_bytes).sum();
-        snapshots + log_bytes(bases[from].index, current)
+    let first_fitting = |from: usize| {
+        let fitting = (from..newest).find_map(|nth| Some((nth, budget.fit(&bases[nth..])?)));
+        fitting.unwrap_or_else(|| (newest, vec![bases[newest]]))
     };
-    while from < newest && bytes_from(from) > retention.bytes {
-        from += 1;
-    }
+    let (mut from, mut kept) = first_fitting(0);
     // Within the size limit, begin with the last intact base that existed at the start of the period.
     let cutoff_ms = now_ms.saturating_sub(retention.age_ms);
     let can_be_first = |base: &Base<'_>| base.time_ms <= cutoff_ms && base.path.is_none_or(&is_intact);
-    from = (from + 1..=newest).rfind(|nth| can_be_first(&bases[*nth])).unwrap_or(from);
-    let expired = bases.drain(..from).collect::<Vec<_>>();
-    removable.extend(expired.iter().filter_map(|base| base.path.map(Path::to_owned)));
-    let log_after = bases[0].index;
-    // Restores begin with the first one, and the last one is the current snapshot: both stay.
-    while bases.len() > OLDER_MAX + 1 {
-        let gap = |nth: &usize| bases[nth + 1].index - bases[nth - 1].index;
-        let nth = (1..bases.len() - 1).min_by_key(gap).expect("there are more than two");
-        removable.extend(bases.remove(nth).path.map(Path::to_owned));
+    if let Some(later) = (from + 1..=newest).rfind(|nth| can_be_first(&bases[*nth])) {
+        (from, kept) = first_fitting(later);
     }
-    Some(RetentionPlan { log_after, removable })
+    let is_log_complete = log_begins_after == 0 && budget.is_retained(0, current);
+    let shortened_to_ms = (from > 0 && !is_log_complete).then_some(bases[from].time_ms);
+
+    let log_after = kept[0].index;
+    // Restores begin with the first one, and the last one is the current snapshot: both stay.
+    while kept.len() > OLDER_MAX + 1 {
+        let gap = |nth: &usize| kept[nth + 1].index - kept[nth - 1].index;
+        let nth = (1..kept.len() - 1).min_by_key(gap).expect("there are more than two");
+        kept.remove(nth);
+    }
+    let paths = bases.iter().filter_map(|base| base.path);
+    removable
+        .extend(paths.filter(|path| !kept.iter().any(|base| base.path == Some(path))).map(Path::to_owned));
+    Some(RetentionPlan { log_after, removable, shortened_to_ms })
 }
 
 /// Removes older snapshots, durably.

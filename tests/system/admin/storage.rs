@@ -244,3 +244,33 @@ fn verifications_run_one_at_a_time_and_end_with_their_client() {
     })
     .unwrap();
 }
+
+#[test]
+fn a_node_warns_while_its_recovery_window_is_shorter_than_configured() {
+    const WARNING: &str = "not enough space for the point-in-time recovery window";
+    const WHOLE: &str = "\nvaylix_pitr_missing_seconds 0\n";
+    let after_snapshots = |flags: &[&str]| {
+        let server = Server::start(flags).unwrap();
+        let mut connection = Connection::login(server.address()).unwrap();
+        for _ in 0..3 {
+            connection.call(&set_command("key", "value")).unwrap().unwrap();
+            assert_eq!(call(&server, "POST", "/v1/snapshots", "").0, 200);
+        }
+        server
+    };
+    let no_space = ["--pitr-retain-bytes=1", "--wal-retain-segments=0"];
+
+    let short = after_snapshots(&no_space);
+    short.wait_for_log(WARNING).unwrap();
+    let page = metrics(&short);
+    assert!(page.contains("\nvaylix_pitr_missing_seconds 86"), "nearly the whole day: {page}");
+
+    let healing = after_snapshots(&[&no_space[..], &["--pitr-retain-seconds=2"]].concat());
+    wait::until("the window is whole again", || metrics(&healing).contains(WHOLE).then_some(()));
+
+    // The retained log restores every state, and a window that is off lacks nothing.
+    for flags in [&no_space[..1], &["--pitr-retain-bytes=0", "--wal-retain-segments=0"]] {
+        let server = after_snapshots(flags);
+        assert!(metrics(&server).contains(WHOLE), "{flags:?}");
+    }
+}

@@ -33,7 +33,7 @@ fn kept(count: u64, age_s: u64, bytes: u64, log_begins_after: u64) -> (u64, Vec<
     let retention = Retention { age_ms: age_s * SECOND, bytes };
     let now_ms = count * SECOND;
     let log_bytes = |after: u64, up_to: u64| up_to - after;
-    let kept = retain(&listing, retention, now_ms, log_begins_after, log_bytes, |_| true).unwrap();
+    let kept = retain(&listing, retention, now_ms, log_begins_after, 0, log_bytes, |_| true).unwrap();
     let left = listing.older.iter().filter(|older| !kept.removable.contains(&older.path));
     (kept.log_after, left.map(|older| older.last.unwrap().index).collect())
 }
@@ -49,7 +49,10 @@ fn age_and_bytes_decide_together() {
     assert_eq!(kept(5, 10, 220, 0), (300, vec![300, 400]), "two snapshots and 200 bytes of log");
     assert_eq!(kept(5, 10, 219, 0), (400, vec![400]), "a byte too few");
     assert_eq!(kept(5, 10, PLENTY, 250), (300, vec![300, 400]), "what the log does not reach is of no use");
-    assert!(retain(&Listing::default(), Retention::NONE, 0, 0, |_, _| 0, |_| true).is_none(), "no snapshot");
+    assert!(
+        retain(&Listing::default(), Retention::NONE, 0, 0, 0, |_, _| 0, |_| true).is_none(),
+        "no snapshot"
+    );
 }
 
 #[test]
@@ -63,15 +66,77 @@ fn a_snapshot_is_read_only_when_history_expires_by_age_in_its_favour() {
             !corrupt.contains(&index)
         };
         let retention = Retention { age_ms: 2 * SECOND, bytes };
-        let kept = retain(&listing(5), retention, 5 * SECOND, log_begins_after, |_, _| 0, is_intact);
+        let kept = retain(&listing(5), retention, 5 * SECOND, log_begins_after, 0, |_, _| 0, is_intact);
         (kept.unwrap().log_after, read.take())
     };
     assert_eq!(plan(100, 100, &[]), (300, vec![300]));
     assert_eq!(plan(100, 100, &[300]), (200, vec![300, 200]));
     assert_eq!(plan(100, 0, &[100, 200, 300]), (0, vec![300, 200, 100]));
     assert_eq!(plan(100, 300, &[]), (300, vec![]), "nothing expires");
-    assert_eq!(plan(20, 100, &[300]), (300, vec![]), "the size limit decides");
+    assert_eq!(plan(9, 100, &[300]), (500, vec![]), "the size limit decides");
     assert_eq!(plan(0, 100, &[300]), (500, vec![]), "no history is kept");
+}
+
+const GIB: u64 = 1 << 30;
+
+/// Writes steadily to a state of this size, with the default limit and a snapshot after a quarter of that size in
+/// log. Returns the shortest and the longest history in bytes of log, from the first time that it was shortened.
+fn history_bytes(snapshot_bytes: u64, retained_log_bytes: u64) -> (u64, u64) {
+    let retention = Retention { age_ms: u64::MAX, bytes: 8 * GIB };
+    let mut listing = Listing::default();
+    let mut log_after = 1;
+    let mut lengths = Vec::new();
+    for nth in 0..200 {
+        // Each byte of log is a record.
+        let index = 1 + nth * (snapshot_bytes / 4);
+        listing.older.extend(listing.last.replace(listed(index, index, snapshot_bytes)));
+        let log_bytes = |after, up_to| up_to - after;
+        let plan =
+            retain(&listing, retention, index, log_after, retained_log_bytes, log_bytes, |_| true).unwrap();
+        listing.older.retain(|older| !plan.removable.contains(&older.path));
+        assert_eq!(plan.shortened_to_ms, (plan.log_after > log_after).then_some(plan.log_after));
+        log_after = plan.log_after;
+
+        let length = index - log_after;
+        let extra_log_bytes = if length > retained_log_bytes { length } else { 0 };
+        assert!(listing.older.len() as u64 * snapshot_bytes + extra_log_bytes <= retention.bytes);
+        if log_after > 1 {
+            lengths.push(length);
+        }
+    }
+    (*lengths.iter().min().unwrap(), *lengths.iter().max().unwrap())
+}
+
+#[test]
+fn large_snapshots_are_kept_far_apart_so_that_the_history_spans_the_retained_log() {
+    assert_eq!(history_bytes(GIB, 8 * GIB), (13 * GIB / 2, 8 * GIB));
+    assert_eq!(history_bytes(4 * GIB, 8 * GIB), (5 * GIB, 8 * GIB));
+    assert_eq!(history_bytes(8 * GIB, 8 * GIB), (2 * GIB, 8 * GIB));
+    assert_eq!(history_bytes(9 * GIB, 8 * GIB), (0, 0), "no older snapshot fits");
+}
+
+#[test]
+fn deleting_snapshots_in_between_never_leaves_less_history_than_keeping_them_all() {
+    for snapshot_bytes in (1..=36).map(|quarters| quarters * GIB / 4) {
+        let interval_bytes = snapshot_bytes / 4;
+        let with_all = 8 * GIB / (snapshot_bytes + interval_bytes) * interval_bytes;
+        for retained_log_bytes in [0, 8 * GIB] {
+            let (shortest, _) = history_bytes(snapshot_bytes, retained_log_bytes);
+            assert!(shortest >= with_all, "{shortest} with {snapshot_bytes} and {retained_log_bytes}");
+        }
+    }
+}
+
+#[test]
+fn a_complete_log_that_is_retained_anyway_loses_no_history() {
+    let shortened_to_ms = |retention, retained_log_bytes| {
+        let log_bytes = |after, up_to| up_to - after;
+        retain(&listing(5), retention, 0, 0, retained_log_bytes, log_bytes, |_| true).unwrap().shortened_to_ms
+    };
+    let small = Retention { age_ms: SECOND, bytes: 9 };
+    assert_eq!(shortened_to_ms(small, 500), None);
+    assert_eq!(shortened_to_ms(small, 499), Some(5 * SECOND));
+    assert_eq!(shortened_to_ms(Retention::NONE, 500), Some(5 * SECOND), "the disk is full");
 }
 
 #[test]
@@ -91,12 +156,20 @@ fn a_snapshot_without_a_readable_header_keeps_its_log_until_it_expires() {
         listing.unreadable = vec![error(&oldest), error(Path::new("snapshots/20270101.bin"))];
         let plan = |age_s: u64, log_begins_after| {
             let retention = Retention { age_ms: age_s * SECOND, bytes: u64::MAX };
-            retain(&listing, retention, 4 * SECOND, log_begins_after, |_, _| 0, |_| true).unwrap()
+            retain(&listing, retention, 4 * SECOND, log_begins_after, 0, |_, _| 0, |_| true).unwrap()
         };
-        assert_eq!(plan(3, 100), RetentionPlan { log_after: 100, removable: Vec::new() });
-        let removed = RetentionPlan { log_after: 200, removable: vec![oldest] };
+        assert_eq!(
+            plan(3, 100),
+            RetentionPlan { log_after: 100, removable: Vec::new(), shortened_to_ms: None }
+        );
+        let removed =
+            RetentionPlan { log_after: 200, removable: vec![oldest], shortened_to_ms: Some(2 * SECOND) };
         assert_eq!(plan(2, 100), removed, "it has expired");
-        assert_eq!(plan(3, 101), removed, "the log does not continue it");
+        assert_eq!(
+            plan(3, 101),
+            RetentionPlan { shortened_to_ms: None, ..removed },
+            "the log does not continue it"
+        );
     }
 }
 

@@ -764,6 +764,30 @@ tests:
             exp_annotations:
               summary: "the leader cannot delete old objects from the archive"
               description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
+  # One drill is skipped, and later all are for four hours. Node a deletes history early, and then regains its window.
+  - interval: 5m
+    input_series:
+      - { series: 'vaylix_archive_drill_skipped{job="vaylix",instance="a"}', values: "1x11 0x11 1x49 0x5" }
+      - { series: 'vaylix_pitr_missing_seconds{job="vaylix",instance="a"}', values: "0x5 1800-300x6 0x5" }
+      - { series: 'vaylix_pitr_missing_seconds{job="vaylix",instance="b"}', values: "0x18" }
+    alert_rule_test:
+      - { eval_time: 50m, alertname: VaylixArchiveDrillsSkipped, exp_alerts: [] }
+      - eval_time: 5h
+        alertname: VaylixArchiveDrillsSkipped
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "restore drills are being skipped, so nothing is deleted from the archive"
+              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
+      - { eval_time: 370m, alertname: VaylixArchiveDrillsSkipped, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: VaylixRecoveryWindowShort
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "a lacks the space for its point-in-time recovery window"
+              description: "Raise --pitr-retain-bytes, free disk space, or lower --pitr-retain-seconds. See docs/storage.md, The data directory."
+      - { eval_time: 60m, alertname: VaylixRecoveryWindowShort, exp_alerts: [] }
   # After a quarter of an hour, a node without an archive leads.
   - interval: 1m
     input_series:
