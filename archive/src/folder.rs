@@ -444,8 +444,9 @@ impl Folder {
     }
 
     fn decode(&self, object: &Object, content: Vec<u8>) -> Result<(ObjectHead, Vec<u8>)> {
+        // That is enough for content that does not compress.
+        let mut plain = Vec::with_capacity(content.len());
         let (mut reader, head) = self.open(object, Cursor::new(content))?;
-        let mut plain = Vec::new();
         reader.read_to_end(&mut plain).map_err(|error| object.error(error.into()))?;
         Ok((head, plain))
     }

@@ -9,6 +9,7 @@ use vaylix_consensus::{ClusterId, RaftContent};
 use vaylix_engine::content::Content as _;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
+use vaylix_engine::read_ahead;
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Outcome, State, StateView, UsedKeys};
 use vaylix_engine::wal::Record;
@@ -425,15 +426,27 @@ impl<'a> Replay<'a> {
             while !rest.is_empty() {
                 let (batch, later) = rest.split_at(fetched_at_once(rest));
                 rest = later;
-                for (object, content) in batch.iter().zip(self.folder.fetch(batch, OBJECT_BYTES_MAX)?) {
-                    if object.number > self.last_index {
-                        return Ok(ControlFlow::Break(()));
+                let folder = self.folder;
+                let fetched = batch.iter().zip(folder.fetch(batch, OBJECT_BYTES_MAX)?);
+                let decoded = fetched.map(|(object, content)| (object, folder.decode_log(object, content)));
+                let applied = read_ahead("archive-read", decoded, |decoded| {
+                    for (object, log) in decoded {
+                        if object.number > self.last_index {
+                            return Ok(ControlFlow::Break(()));
+                        }
+                        is_gap = object.number > self.index + 1;
+                        if is_gap || self.apply_object(object, log)?.is_break() {
+                            return Ok(ControlFlow::Break(()));
+                        }
+                        progress.reach((self.index - before).min(total));
                     }
-                    is_gap = object.number > self.index + 1;
-                    if is_gap || self.apply_object(object, content)?.is_break() {
-                        return Ok(ControlFlow::Break(()));
-                    }
-                    progress.reach((self.index - before).min(total));
+                    Ok::<_, Error>(ControlFlow::Continue(()))
+                });
+                if applied
+                    .map_err(|error| Error::Store(format!("cannot start a thread: {error}")))??
+                    .is_break()
+                {
+                    return Ok(ControlFlow::Break(()));
                 }
             }
             Ok(ControlFlow::Continue(()))
@@ -442,8 +455,12 @@ impl<'a> Replay<'a> {
     }
 
     /// Breaks when a digest has confirmed the way to the wanted time.
-    fn apply_object(&mut self, object: &Object, content: Result<Vec<u8>>) -> Result<ControlFlow<()>> {
-        let (head, records) = match self.folder.decode_log(object, content) {
+    fn apply_object(
+        &mut self,
+        object: &Object,
+        log: Result<(ObjectHead, Vec<Record>)>,
+    ) -> Result<ControlFlow<()>> {
+        let (head, records) = match log {
             // If it had entries that are needed, the next object shows the gap.
             Err(_) if object.number <= self.index => return Ok(ControlFlow::Continue(())),
             decoded => decoded?,

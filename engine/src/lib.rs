@@ -31,6 +31,7 @@ pub mod quotas;
 #[cfg(test)]
 #[path = "../../proto/tests/it/random.rs"]
 mod random;
+mod read_ahead;
 pub mod replacement;
 pub mod scrub;
 mod sealed_file;
@@ -52,4 +53,5 @@ pub use kek::Kek;
 pub use key::Key;
 pub use keyring::Keyring;
 pub use layout::DataDir;
+pub use read_ahead::read_ahead;
 pub use vaylix_rules::glob;

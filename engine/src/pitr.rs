@@ -24,10 +24,11 @@ use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::op::{Batch, Op};
 use crate::progress::Progress;
+use crate::read_ahead;
 use crate::sequence::Sequence;
 use crate::snapshot::{self, Listing};
 use crate::state::{Outcome, ReachedRevision, State, StateView};
-use crate::wal::{ReadOnlyLog, RecordId};
+use crate::wal::{ReadOnlyLog, Record, RecordId, prefetch};
 pub use readable::{Readable, first_change_after, readable, stored_end};
 pub(crate) use recovery_window::PitrSource;
 pub use recovery_window::RecoveryWindow;
@@ -127,7 +128,9 @@ pub fn rebuild(
             Err(error) => sources.skip(dir, keyring, error)?,
         }
     };
-    let Sources { listing, mut log, skipped } = sources;
+    // A restored state has no watch history.
+    state.reader().history().set_bytes_max(0);
+    let Sources { listing, mut log, mut skipped } = sources;
     let source = PitrSource { keyring, content, listing: &listing, log: &log };
     let base = last.map(|last| last.index);
     let end = log.last_id().map(|last| last.index).max(base).unwrap_or(0);
@@ -147,31 +150,36 @@ pub fn rebuild(
     let mut later = None;
     let mut has_diverged = false;
     let mut reader = readable::PieceReader::new(&log);
-    'log: while next <= up_to {
-        let records = reader.read(next, up_to + 1)?;
-        if records.first().is_none_or(|first| first.id.index != next) {
-            source.refuse_damage()?;
-            let message = format!("entry {next} is outside retained WAL history");
-            return Err(skipped.unwrap_or_else(|| unavailable(message)));
-        }
-        for record in &records {
-            let at = Sequence::new(record.id.index).expect("records are numbered from 1");
-            match content.batch(record).map_err(|error| error.in_file(&dir.wal()))? {
-                // Records without operations have the time of one node's clock, which may differ from that of the batches.
-                Some(_) if matches!(target, RecoveryTarget::TimestampMs(wanted) if record.time_ms > wanted) =>
-                {
-                    later = Some(record.time_ms);
-                    break 'log;
-                }
-                Some(batch) => has_diverged = apply(&mut state, at, &batch).unwrap_or(has_diverged),
-                None => state.skip(at),
+    let pieces = prefetch::pieces(next..up_to + 1, |from, to_exclusive| reader.read(from, to_exclusive));
+    let replay = |pieces: &mut dyn Iterator<Item = Result<Vec<Record>>>| {
+        while next <= up_to {
+            let records = pieces.next().transpose()?.unwrap_or_default();
+            if records.first().is_none_or(|first| first.id.index != next) {
+                source.refuse_damage()?;
+                let message = format!("entry {next} is outside retained WAL history");
+                return Err(skipped.take().unwrap_or_else(|| unavailable(message)));
             }
-            last = Some(record.id);
-            next += 1;
-            replayed += 1;
+            for record in &records {
+                let at = Sequence::new(record.id.index).expect("records are numbered from 1");
+                match content.batch(record).map_err(|error| error.in_file(&dir.wal()))? {
+                    // Records without operations have the time of one node's clock, which may differ from that of the batches.
+                    Some(_) if matches!(target, RecoveryTarget::TimestampMs(wanted) if record.time_ms > wanted) =>
+                    {
+                        later = Some(record.time_ms);
+                        return Ok(());
+                    }
+                    Some(batch) => has_diverged = apply(&mut state, at, &batch).unwrap_or(has_diverged),
+                    None => state.skip(at),
+                }
+                last = Some(record.id);
+                next += 1;
+                replayed += 1;
+            }
+            progress.reach(replayed);
         }
-        progress.reach(replayed);
-    }
+        Ok(())
+    };
+    read_ahead("wal-read", pieces, replay)??;
     if let RecoveryTarget::TimestampMs(wanted) = target {
         match later {
             // The first change is later than the target, so there is no state to restore.

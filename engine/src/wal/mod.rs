@@ -42,7 +42,7 @@ mod name;
 mod newest_marker;
 mod outline;
 mod preallocation;
-mod prefetch;
+pub(crate) mod prefetch;
 mod purge_marker;
 mod read_only;
 mod record;

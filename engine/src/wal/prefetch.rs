@@ -1,11 +1,11 @@
 //! Reads and decrypts the log on a second thread, while the caller applies the records before.
 
+use std::iter;
 use std::ops::Range;
-use std::sync::mpsc::sync_channel;
-use std::thread;
 
 use super::{Record, Wal};
 use crate::error::Result;
+use crate::read_ahead;
 
 impl Wal {
     /// Calls `consume` with the results of successive calls of [`read`](Self::read) for these records. They end
@@ -19,25 +19,25 @@ impl Wal {
         bytes_max: usize,
         consume: impl FnOnce(&mut dyn Iterator<Item = Result<Vec<Record>>>) -> Result<T>,
     ) -> Result<T> {
-        let (sender, pieces) = sync_channel(0);
-        let read_all = move || {
-            let mut next = records.start;
-            loop {
-                let piece = self.read(next, records.end, bytes_max);
-                match piece.as_deref() {
-                    Ok([]) => return,
-                    Ok([.., last]) => next = last.id.index + 1,
-                    Err(_) => next = records.end,
-                }
-                if sender.send(piece).is_err() {
-                    return;
-                }
-            }
-        };
-        thread::scope(|scope| {
-            thread::Builder::new().name("wal-read".into()).spawn_scoped(scope, read_all)?;
-            // The receiver is dropped before the thread is joined, which ends a send that waits.
-            consume(&mut pieces.into_iter())
-        })
+        let pieces = pieces(records, |from, to_exclusive| self.read(from, to_exclusive, bytes_max));
+        read_ahead("wal-read", pieces, consume)?
     }
+}
+
+/// The results of successive calls of `read` for these records. They end after an error, or with the log.
+pub(crate) fn pieces(
+    mut records: Range<u64>,
+    mut read: impl FnMut(u64, u64) -> Result<Vec<Record>>,
+) -> impl Iterator<Item = Result<Vec<Record>>> {
+    iter::from_fn(move || {
+        if records.is_empty() {
+            return None;
+        }
+        let piece = read(records.start, records.end);
+        records.start = match &piece {
+            Ok(found) => found.last()?.id.index + 1,
+            Err(_) => records.end,
+        };
+        Some(piece)
+    })
 }
