@@ -17,7 +17,7 @@ use vaylix_proto::Code;
 use super::Member;
 use super::codec;
 use super::hard_state::HardState;
-use super::snapshot_file::{self, PreviousSnapshot};
+use super::snapshot_file;
 use crate::error::StartError;
 use crate::host;
 use crate::identity::Identity;
@@ -117,9 +117,7 @@ pub(crate) fn write_restored(
         root.outrun(*reached, now_ms);
     }
     root.begin_rebuilt(now_ms);
-    snapshot_file::write(dir, &keyring, &meta, PreviousSnapshot::Replaced, |sink| {
-        snapshot_file::encode(&root, sink, &|| ())
-    })?;
+    snapshot_file::write_offline(dir, &keyring, &meta, &root)?;
 
     // A term that the old leader never had. The next election is for a later one, so new entries are newer than
     // anything that the old cluster wrote at the same positions.

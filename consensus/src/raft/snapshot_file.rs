@@ -36,11 +36,24 @@ pub(crate) fn write(
     previous: PreviousSnapshot,
     body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<Info, StorageError> {
+    snapshot::write(dir, keyring, &head(meta), previous, body)
+}
+
+/// Makes a state the snapshot of a directory that no node runs on. Durable on return.
+pub(crate) fn write_offline(
+    dir: &DataDir,
+    keyring: &Keyring,
+    meta: &Meta,
+    root: &StateView,
+) -> Result<Info, StorageError> {
+    snapshot::write_offline(dir, keyring, &head(meta), |sink| encode(root, sink, &|| ()))
+}
+
+fn head(meta: &Meta) -> Head {
     let last_log = meta.last_log_id.expect("a snapshot has an applied entry");
     let position = SnapshotPosition { last_log, membership: meta.last_membership.clone() };
     let position = rmp_serde::to_vec_named(&position).expect("encoding into memory succeeds");
-    let head = Head { last: Some(codec::record_id(&last_log)), time_ms: host::wall_ms(), meta: position };
-    snapshot::write(dir, keyring, &head, previous, body)
+    Head { last: Some(codec::record_id(&last_log)), time_ms: host::wall_ms(), meta: position }
 }
 
 /// Writes the image of a state. Calls `throttle` regularly, which may block.

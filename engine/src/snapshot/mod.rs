@@ -42,6 +42,7 @@ use crate::layout::DataDir;
 use crate::wal::RecordId;
 use manifest::Manifest;
 use stream::{Header, Key, PURPOSE};
+use write_behind::{OFFLINE_SYNC_STRIDE_BYTES, SYNC_STRIDE_BYTES};
 
 /// What happens to the previous snapshot when a new one is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,12 +65,37 @@ pub fn write(
     previous: Previous,
     body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<Info> {
+    replace(dir, keyring, head, previous, SYNC_STRIDE_BYTES, body)
+}
+
+/// As [`write()`], for a directory that no node runs on. It is faster, because it need not keep the syncs of a log short.
+///
+/// # Errors
+/// As [`write()`].
+pub fn write_offline(
+    dir: &DataDir,
+    keyring: &Keyring,
+    head: &Head,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
+) -> Result<Info> {
+    replace(dir, keyring, head, Previous::Replaced, OFFLINE_SYNC_STRIDE_BYTES, body)
+}
+
+fn replace(
+    dir: &DataDir,
+    keyring: &Keyring,
+    head: &Head,
+    previous: Previous,
+    sync_stride_bytes: u64,
+    body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
+) -> Result<Info> {
     let path = dir.snapshot();
     let _announced = dir.disk().essential_work();
     let (last, number) = last_and_next_number(dir, keyring, head)?;
     let temporary = temporary(&path);
     let expected_bytes = path.metadata().map_or(0, |previous| previous.len());
-    let filled = fill(&dir.disk().essential(), &temporary, keyring, head, number, expected_bytes, body);
+    let file = NewFile { path: &temporary, expected_bytes, sync_stride_bytes };
+    let filled = fill(&dir.disk().essential(), file, keyring, head, number, body);
     let (header, info) = filled.inspect_err(|_| {
         // On a full disk the log needs the space more than an incomplete snapshot does.
         if let Err(error) = dir.disk().remove(&temporary) {
@@ -244,13 +270,19 @@ fn last_and_next_number(dir: &DataDir, keyring: &Keyring, head: &Head) -> Result
     Ok((last, last_number.max(described_number) + 1))
 }
 
+#[derive(Clone, Copy)]
+struct NewFile<'a> {
+    path: &'a Path,
+    expected_bytes: u64,
+    sync_stride_bytes: u64,
+}
+
 fn fill(
     disk: &Disk,
-    path: &Path,
+    NewFile { path, expected_bytes, sync_stride_bytes }: NewFile<'_>,
     keyring: &Keyring,
     head: &Head,
     number: u64,
-    expected_bytes: u64,
     body: impl FnOnce(&mut FrameWriter<'_>) -> io::Result<()> + Send,
 ) -> Result<(Header, Info)> {
     let storage_key = keyring.active();
@@ -263,7 +295,8 @@ fn fill(
         tracing::debug!(%error, "failed to preallocate space for the snapshot");
     }
 
-    let (header, info) = write_behind::write(&file, |sink| stream::write(sink, &key, head, number, body))?;
+    let (header, info) =
+        write_behind::write(&file, sync_stride_bytes, |sink| stream::write(sink, &key, head, number, body))?;
     if expected_bytes > info.size_bytes {
         file.resize(info.size_bytes)?;
     }

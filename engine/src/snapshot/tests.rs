@@ -1,8 +1,10 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::*;
+use crate::disk::{Operation, Probe};
 use crate::progress::Progress;
 use crate::testing::{Scratch, scratch};
 use crate::wal::RecordId;
@@ -53,6 +55,47 @@ fn content_of_any_size_comes_back() {
     }
 }
 
+/// A disk with space for so many writes.
+struct SmallDisk(AtomicU32);
+
+impl Probe for SmallDisk {
+    fn before(&self, operation: Operation, _: &Path) -> io::Result<()> {
+        let take = || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        if operation == Operation::Write && take().is_err() {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn after(&self, _: Operation, _: &Path) {}
+}
+
+#[test]
+fn a_failure_on_either_thread_ends_the_other_and_leaves_the_previous_snapshot() {
+    let root = scratch();
+    let disk = Arc::new(SmallDisk(u32::MAX.into()));
+    let dir = DataDir::with_probe(root.path(), disk.clone()).unwrap();
+    let keyring = Keyring::open_or_create(&dir, 1).unwrap();
+    write_bytes(&dir, &keyring, 1, b"previous");
+    let content = noise(300_000);
+
+    let failing =
+        |out: &mut FrameWriter<'_>| out.write_all(&content).and(Err(io::Error::other("wrong digest")));
+    let error = write(&dir, &keyring, &head(2), Previous::Replaced, failing).unwrap_err();
+    assert!(error.to_string().contains("wrong digest"), "{error}");
+
+    disk.0.store(4, Ordering::Relaxed);
+    let endless = |out: &mut FrameWriter<'_>| loop {
+        out.write_all(&content).map_err(|_| io::Error::other("malformed image"))?;
+    };
+    let error = write(&dir, &keyring, &head(2), Previous::Replaced, endless).unwrap_err();
+    assert!(error.is_out_of_space(), "{error}");
+
+    assert!(!temporary(&dir.snapshot()).exists());
+    assert_eq!(read_all(&mut load(&dir, &keyring).unwrap().unwrap()).unwrap(), b"previous");
+}
+
 #[test]
 fn prefetched_content_is_the_same_wherever_the_caller_stops() {
     let (_root, dir, keyring) = fresh();
@@ -98,8 +141,8 @@ fn a_snapshot_is_sent_to_another_node_under_a_separate_key() {
     let (_root, dir, keyring) = fresh();
     let transfer_keyring = Keyring::for_transfer([7; 32]);
     let path = dir.root().join("travel");
-    fill(&Disk::default(), &path, &transfer_keyring, &head(4), 0, 0, |out| out.write_all(b"content"))
-        .unwrap();
+    let file = NewFile { path: &path, expected_bytes: 0, sync_stride_bytes: SYNC_STRIDE_BYTES };
+    fill(&Disk::default(), file, &transfer_keyring, &head(4), 0, |out| out.write_all(b"content")).unwrap();
     assert!(open_file(&path, &keyring).is_err(), "the other node does not know our storage key");
     assert!(open_file(&path, &Keyring::for_transfer([8; 32])).is_err());
 
