@@ -4,6 +4,7 @@ import json
 import signal
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import grpc
 from aetcd.rpc import rpc_pb2 as pb
@@ -22,6 +23,7 @@ from harness.scenario import (
     refusal,
     until,
 )
+from harness.servers import call
 from options import ETCD_3_5, ETCD_3_7, add_reference, parser
 from store import ROOT, Store, User, VaylixStore, start_store
 
@@ -221,6 +223,31 @@ def beside_native_clients(store: VaylixStore, app: Etcdctl) -> None:
     )
 
 
+def paused(store: VaylixStore, app: Etcdctl) -> None:
+    def administer(method: str, path: str, body: object = None) -> None:
+        leader = store.group.leader()
+        address = f"{leader.host}:{leader.options['admin_port']}"
+        token = call(address, "POST", "/v1/login", {"user": ROOT[0], "password": ROOT[1]})["token"]
+        call(address, method, path, body, token)
+
+    holder = Program("paused-holder", *app.command("lock app/paused --ttl=10"))
+    key = until(holder.output).split()[0]
+    waiter = Program("paused-waiter", *app.command("lock app/paused --ttl=10"))
+    becomes(lambda: len(app("get app/paused/ --prefix --keys-only").split()), 2, "paused: a second one waits")
+    administer("POST", "/v1/users/app/limit", {"requestsPerSecond": 0, "durationMs": 3_600_000})
+    store.kill_leader()
+    check("too many requests" in app.refusal("put app/k v"), "paused: a write fails")
+    check(not until(waiter.output, 15), "paused: the lock outlasts a failover and its TTL", waiter.output())
+    check(not holder.has_ended(), "paused: the holder keeps its session", holder.output())
+
+    administer("DELETE", f"/v1/locks/{quote(key, safe='')}")
+    check(until(holder.has_ended), "paused: the holder notices a break", holder.output())
+    check(until(waiter.output).startswith("app/paused/"), "paused: the lock passes on", waiter.output())
+    holder.stop()
+    waiter.stop(signal.SIGINT)
+    check(not store.as_root("get", "app/paused/", "--prefix"), "paused: the lock is released")
+
+
 def scenario(options: Options) -> None:
     store = start_store(options, logins=True)
     user = store.add_user("app", "app/")
@@ -236,6 +263,8 @@ def scenario(options: Options) -> None:
         new_in_3_7(app, root)
     if isinstance(store, VaylixStore):
         beside_native_clients(store, app)
+        if len(store.nodes) >= 3:
+            paused(store, app)
 
 
 given = parser(__doc__, nodes=3)
