@@ -672,6 +672,13 @@ pub(crate) fn drop_cached(path: &Path) {
     }
 }
 
+/// Frees the cached pages of a part of a file that will not be read again. The system may decline.
+pub(crate) fn drop_cached_part(file: &File, offset: u64, len: u64) {
+    if let Err(error) = system::drop_pages(file, offset, NonZeroU64::new(len)) {
+        tracing::debug!(%error, "cannot drop cached pages");
+    }
+}
+
 pub(crate) fn file_len(path: &Path) -> Result<u64> {
     Ok(path.metadata().map_err(failed_to("stat the file", path))?.len())
 }

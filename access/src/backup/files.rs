@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{RestoreSession, View};
-use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck};
+use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck, Pass};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
@@ -201,7 +201,7 @@ impl Backups {
         let mut chunker =
             EntryChunker { parts, part: Vec::new(), bytes: 0, bytes_max: Arc::clone(&part_bytes_max) };
         let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
-            let is_complete = backup.entries(should_continue, |entry| chunker.add(entry))?;
+            let is_complete = backup.entries(Pass::Last, should_continue, |entry| chunker.add(entry))?;
             if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
         });
         let feed = async {

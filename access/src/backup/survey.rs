@@ -3,7 +3,7 @@
 //! The answers depend on the present state, so the check of the file cannot provide them. They share one reading of
 //! the file, which is left out if none of them needs it.
 
-use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck};
+use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck, Pass};
 use vaylix_engine::dump::is_live;
 use vaylix_engine::dump::prefixes::Quota;
 use vaylix_engine::op::RestoreEntry;
@@ -57,7 +57,7 @@ fn read_entries(
     should_continue: ContinueCheck<'_>,
 ) -> Result<Result<Option<Forecast>, ErrorReply>, BackupError> {
     if sizes.is_some() || tally.as_ref().is_some_and(|tally| tally.needs_entries(backup)) {
-        backup.entries(should_continue, |entry| {
+        backup.entries(Pass::Earlier, should_continue, |entry| {
             sizes.iter_mut().for_each(|sizes| sizes.add(&entry));
             tally.iter_mut().for_each(|tally| tally.add(&entry));
             true

@@ -20,6 +20,10 @@ use super::log_store::LogStore;
 use super::{Applied, Image, Member, TypeConfig, storage_error};
 use crate::host;
 
+/// The log of a restore leaves the page cache this many entries after it was applied. By then, the other nodes
+/// usually have it.
+const CACHED_RESTORE_ENTRIES: u64 = 8;
+
 pub(crate) struct StateMachine {
     applied_state: Arc<AppliedState>,
     log: LogStore,
@@ -47,6 +51,18 @@ impl StateMachine {
         tracing::info_span!(
             target: "span.apply", parent: &within, "apply", log.index = codec::sequence(index).get()
         )
+    }
+
+    /// The log of a restore is as large as the keys, and a snapshot covers it at once. In the page cache it would only
+    /// push out other files, such as the backup that is being read.
+    fn uncache_restore_log(&self, applied_index: u64) {
+        if self.applied_state.reader().staged_count() == 0 {
+            return;
+        }
+        let last = codec::sequence(applied_index).get().saturating_sub(CACHED_RESTORE_ENTRIES);
+        if let Some(uncache) = self.log.wal().uncache_fn(last) {
+            drop(host::blocking(uncache));
+        }
     }
 
     /// Reads the batch that a [`codec::placeholder`] stands for. `chunk` keeps the entries that were read with
@@ -95,6 +111,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             host::simulated::spend_apply_time().await;
             let applied_inline = self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?;
             let is_own = self.applied_state.has_proposed(&entry);
+            let index = entry.log_id.index;
             let outcomes = match applied_inline {
                 Some(applied) => applied,
                 None => {
@@ -104,6 +121,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             };
             #[cfg(feature = "simulation")]
             host::simulated::spend_apply_time().await;
+            self.uncache_restore_log(index);
             applied.push(if is_own { outcomes } else { Applied::default() });
         }
         Ok(applied)

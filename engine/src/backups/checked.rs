@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use twox_hash::XxHash3_128;
 
 use super::chunks::check_chunks;
-use super::reader::{BackupReader, CHUNK_BYTES, FileStamp};
+use super::reader::{BackupReader, CHUNK_BYTES, FileStamp, Pass};
 use super::{BackupError, ContinueCheck, check_cancelled};
 use crate::dump::{self, Checked, DumpError, Purpose};
 use crate::op::RestoreEntry;
@@ -131,10 +131,11 @@ impl CheckedBackup {
     /// [`BackupError::Io`], [`BackupError::Changed`] or [`BackupError::Stopped`].
     pub fn entries(
         &self,
+        pass: Pass,
         should_continue: ContinueCheck<'_>,
         each: impl FnMut(RestoreEntry<'static>) -> bool,
     ) -> Result<bool, BackupError> {
-        let mut source = Checksummed::new(self.reader.content(should_continue));
+        let mut source = Checksummed::new(self.reader.content_in(pass, should_continue));
         let read = dump::entries(&mut source, self.checked().summary.header.version, each);
         match read.map_err(|error| backup_error(error, should_continue)) {
             Ok(false) => Ok(false),

@@ -48,7 +48,7 @@ use rustix::io::Errno;
 pub use checked::CheckedBackup;
 pub use error::BackupError;
 pub use listing::BackupFile;
-pub use reader::BackupReader;
+pub use reader::{BackupReader, Pass};
 
 use crate::disk::{Operation, Probe, if_exists, resolve_path};
 use crate::dump::{self, Checked, Settings, Summary};

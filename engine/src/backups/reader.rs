@@ -10,6 +10,7 @@ use rustix::fs::FileType;
 use super::checked::LastCheck;
 use super::path::BackupPath;
 use super::{BackupError, ContinueCheck, check_cancelled};
+use crate::disk::drop_cached_part;
 use crate::dump::Manifest;
 
 /// The maximum number of bytes read from a manifest: many times the size of one.
@@ -17,6 +18,9 @@ const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 
 /// Bytes of a document that are read at once.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
+
+/// The last reading of a document frees its cached pages in pieces of this size, a multiple of the largest page.
+const UNCACHED_AT_ONCE_BYTES: u64 = 4 << 20;
 
 /// What the file system changes with the content of a file. Unlike the time of modification, the time of change cannot
 /// be set.
@@ -35,6 +39,16 @@ impl FileStamp {
         let changed_at = (found.ctime(), found.ctime_nsec());
         Ok(Self { device: found.dev(), inode: found.ino(), len: found.len(), changed_at })
     }
+}
+
+/// Whether a document will be read again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    /// It stays in the page cache.
+    Earlier,
+    /// It leaves the page cache as it is read. The restored keys then reuse that memory, instead of pushing out the
+    /// rest of the document or the files of other programs.
+    Last,
 }
 
 /// A document and its manifest, both open, so they stay together when their files are renamed or replaced.
@@ -79,7 +93,11 @@ impl BackupReader {
 
     /// The bytes of the document, from its start.
     pub fn content<'a>(&'a self, should_continue: ContinueCheck<'a>) -> impl Read + 'a {
-        PositionedReader { file: &self.document, offset: 0, should_continue }
+        self.content_in(Pass::Earlier, should_continue)
+    }
+
+    pub(super) fn content_in<'a>(&'a self, pass: Pass, should_continue: ContinueCheck<'a>) -> impl Read + 'a {
+        PositionedReader { file: &self.document, offset: 0, pass, should_continue }
     }
 
     /// The bytes of the document, in chunks that threads can share.
@@ -110,7 +128,7 @@ impl BackupReader {
     pub fn manifest(&self) -> Result<Option<Manifest>, BackupError> {
         let Some(file) = &self.manifest else { return Ok(None) };
         let mut bytes = Vec::new();
-        let reader = PositionedReader { file, offset: 0, should_continue: &|| true };
+        let reader = PositionedReader { file, offset: 0, pass: Pass::Earlier, should_continue: &|| true };
         reader.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(Some(Manifest::parse(&bytes)?))
     }
@@ -120,6 +138,7 @@ impl BackupReader {
 struct PositionedReader<'a> {
     file: &'a File,
     offset: u64,
+    pass: Pass,
     /// Reading fails once the operation is to stop.
     should_continue: ContinueCheck<'a>,
 }
@@ -128,7 +147,13 @@ impl Read for PositionedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         check_cancelled(self.should_continue)?;
         let count = self.file.read_at(buffer, self.offset)?;
+        let piece_start = |offset: u64| offset - offset % UNCACHED_AT_ONCE_BYTES;
+        let start = piece_start(self.offset);
         self.offset += count as u64;
+        let end = piece_start(self.offset);
+        if self.pass == Pass::Last && start < end {
+            drop_cached_part(self.file, start, end - start);
+        }
         Ok(count)
     }
 }

@@ -48,7 +48,7 @@ fn read(dir: &BackupDir, path: &str) -> Result<String, BackupError> {
     assert!(pair.has_manifest(), "{path} has no manifest");
     let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE)?;
     let mut keys = Vec::new();
-    assert!(checked.entries(CONTINUE, |entry| {
+    assert!(checked.entries(Pass::Last, CONTINUE, |entry| {
         keys.push(entry.key.to_string());
         true
     })?);
@@ -280,7 +280,7 @@ fn a_directory_that_is_swapped_for_a_link_leads_nowhere() {
             }
             if let Ok(pair) = dir.open("sub/x.json") {
                 let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
-                let is_complete = checked.entries(CONTINUE, |entry| {
+                let is_complete = checked.entries(Pass::Last, CONTINUE, |entry| {
                     assert_eq!(entry.key, "inside".into());
                     true
                 });
@@ -323,7 +323,7 @@ fn a_document_that_changes_after_its_check_is_detected() {
     let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
     // Replaced by name: the one that was opened is still the one that was checked.
     write(&dir, "x.json", "two").unwrap();
-    assert!(checked.entries(CONTINUE, |entry| entry.key == "one".into()).unwrap());
+    assert!(checked.entries(Pass::Last, CONTINUE, |entry| entry.key == "one".into()).unwrap());
 
     let pair = dir.open("x.json").unwrap();
     let checked = pair.check(Purpose::Verify, NOW_MS, CONTINUE).unwrap();
@@ -339,11 +339,14 @@ fn a_document_that_changes_after_its_check_is_detected() {
     ] {
         assert_ne!(changed, original);
         fs::write(&path, &changed).unwrap();
-        assert!(matches!(checked.entries(CONTINUE, |_| true), Err(BackupError::Changed)), "{changed}");
+        assert!(
+            matches!(checked.entries(Pass::Last, CONTINUE, |_| true), Err(BackupError::Changed)),
+            "{changed}"
+        );
     }
     fs::write(&path, &original).unwrap();
-    assert!(checked.entries(CONTINUE, |_| true).unwrap());
-    assert!(!checked.entries(CONTINUE, |_| false).unwrap(), "reading was cancelled");
+    assert!(checked.entries(Pass::Last, CONTINUE, |_| true).unwrap());
+    assert!(!checked.entries(Pass::Last, CONTINUE, |_| false).unwrap(), "reading was cancelled");
 }
 
 #[test]
@@ -387,7 +390,7 @@ fn a_restore_does_not_read_an_upload_again_to_check_it_unless_the_file_has_chang
     check(Purpose::Verify, CONTINUE).unwrap();
     without_reading(Purpose::Restore).unwrap();
     fs::write(path.with_extension("old"), &damaged).unwrap();
-    assert!(matches!(backup.entries(CONTINUE, |_| true), Err(BackupError::Changed)));
+    assert!(matches!(backup.entries(Pass::Last, CONTINUE, |_| true), Err(BackupError::Changed)));
     assert!(matches!(without_reading(Purpose::Restore), Err(BackupError::Stopped)));
 }
 

@@ -537,6 +537,17 @@ impl Wal {
         self.0.shared.state.lock().log.segment_bytes(after, up_to)
     }
 
+    /// If a closed segment ends with this record, returns the function that removes it from the page cache. That
+    /// function blocks.
+    #[must_use]
+    pub fn uncache_fn(&self, last: u64) -> Option<impl FnOnce() + Send + use<>> {
+        let state = self.0.shared.state.lock();
+        let segment = state.log.segments.iter().rev().find(|segment| segment.start <= last)?;
+        let is_wanted = segment.last == Some(last) && segment.unwritten_from.is_none();
+        let path = is_wanted.then(|| segment.path.clone())?;
+        Some(move || crate::disk::drop_cached(&path))
+    }
+
     /// Metrics of the log.
     #[must_use]
     pub fn stats(&self) -> Stats {

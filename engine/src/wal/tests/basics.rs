@@ -306,3 +306,16 @@ fn a_segment_that_was_begun_before_a_rotation_of_the_key_stays_readable() {
     drop(log);
     assert_eq!(fixture.open().all(), records(1..=6));
 }
+
+#[test]
+fn only_a_closed_segment_leaves_the_page_cache_and_it_stays_readable() {
+    let fixture = Fixture::new();
+    let log = fixture.open();
+    log.append(records(1..=3));
+    log.wal.seal().unwrap();
+    log.append(records(4..=5));
+    let found: Vec<_> = (0..=6).filter(|last| log.wal.uncache_fn(*last).is_some()).collect();
+    assert_eq!(found, [3]);
+    log.wal.uncache_fn(3).unwrap()();
+    assert_eq!(log.all(), records(1..=5));
+}
