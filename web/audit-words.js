@@ -80,6 +80,7 @@ const EVENTS = {
   trust_remove: "Removed the trust rule {rule}",
   trust_reset: "Reset the trust rule {rule}",
   upgrade_finalized: "Finalized the upgrade",
+  user_limit: "Changed the temporary limit of {target_user}",
   watch_ended: "Closed a watch",
 };
 
