@@ -11,6 +11,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hint::black_box;
 use std::iter::successors;
 
 use hashbrown::HashTable;
@@ -232,9 +233,20 @@ impl Index {
         let hashes: Vec<u64> = changes.iter().map(|change| self.hash(change.key())).collect();
         let shards = distinct_shards(hashes.iter().copied());
         let mut tables: Vec<_> = shards.iter().map(|&shard| self.shards[shard].0.write()).collect();
-        for (change, &hash) in changes.iter().zip(&hashes) {
-            let shard = shards.binary_search(&shard_of(hash)).expect("every change's shard is locked");
-            self.change(&mut tables[shard].entries, hash, change);
+        let mut place_of_shard = [0; SHARDS];
+        for (place, &shard) in (0..=u8::MAX).zip(&shards) {
+            place_of_shard[shard] = place;
+        }
+        let place = |hash| usize::from(place_of_shard[shard_of(hash)]);
+
+        for (changes, hashes) in changes.chunks(PREFETCH_KEYS_MAX).zip(hashes.chunks(PREFETCH_KEYS_MAX)) {
+            // Loads the part of each table that the change searches; see `Group`.
+            for &hash in hashes {
+                black_box(tables[place(hash)].entries.find(hash, |_| true));
+            }
+            for (change, &hash) in changes.iter().zip(hashes) {
+                self.change(&mut tables[place(hash)].entries, hash, change);
+            }
         }
     }
 
@@ -318,6 +330,9 @@ impl Index {
     }
 
     fn change(&self, table: &mut HashTable<Entry>, hash: u64, change: &Change) {
+        if table.len() == table.capacity() {
+            self.grow(table);
+        }
         let key = change.key();
         let slot = table.entry(hash, |held| held.key_bytes() == key, |held| self.hash(held.key_bytes()));
         match (&change.current, slot) {
@@ -325,6 +340,24 @@ impl Index {
             (Some(entry), Slot::Vacant(free)) => _ = free.insert(entry.clone()),
             (None, Slot::Occupied(held)) => _ = held.remove(),
             (None, Slot::Vacant(_)) => {}
+        }
+    }
+
+    /// Moves the entries to a table with room for as many again. The table could do that itself, but it would
+    /// wait for the cache miss of each key in turn.
+    #[cold]
+    fn grow(&self, table: &mut HashTable<Entry>) {
+        let grown = HashTable::with_capacity(2 * table.len().max(1));
+        let mut entries = std::mem::replace(table, grown).into_iter();
+        while entries.len() > 0 {
+            let group: Group<Entry> = entries.by_ref().take(PREFETCH_KEYS_MAX).collect();
+            for entry in &group {
+                black_box(entry.key_bytes().last().copied());
+            }
+            for entry in group {
+                let hash = self.hash(entry.key_bytes());
+                table.insert_unique(hash, entry, |held| self.hash(held.key_bytes()));
+            }
         }
     }
 
