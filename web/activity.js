@@ -9,9 +9,8 @@ import { badge, button, card, empty, failed, loading, mono, pageHead, table } fr
 const REFRESH_MS = 2000;
 /** Rates cover the newest readings of a member that span at most this time, but at least two readings. */
 const WINDOW_MS = 10_000;
-/** Users are ranked by their requests and watch changes. This much traffic or thread time counts as one more request. */
+/** When users and keys are ranked, this much traffic counts as one more request. */
 const BYTES_PER_REQUEST = 16_384;
-const BUSY_US_PER_REQUEST = 100;
 /** Users with a limit are shown even beyond this number. */
 const USERS_SHOWN_MAX = 20;
 const SAMPLES_SHOWN_MAX = 10;
@@ -32,15 +31,26 @@ const number = (field) => Number(field ?? 0);
 const byUser = (member) => new Map((member.users ?? []).map((totals) => [totals.user, totals]));
 const heaviestFirst = (rows, weight) => rows.toSorted((a, b) => weight(b) - weight(a));
 
-const userWeight = (row) =>
+/** Requests, watch changes and traffic as one rate. */
+const volume = (row) =>
   row.reads +
   row.writes +
   row.otherRequests +
   row.watchChanges +
-  (row.receivedBytes + row.sentBytes) / BYTES_PER_REQUEST +
-  row.busyUs / BUSY_US_PER_REQUEST;
+  (row.receivedBytes + row.sentBytes) / BYTES_PER_REQUEST;
 const sampleWeight = (row) =>
   number(row.requestsPerSecond) + number(row.largeBytesPerSecond) / BYTES_PER_REQUEST;
+
+/** Sorts users by their share of the volume, plus twice their share of the time of at least one thread. */
+function ranked(rows) {
+  const sum = (figure) => rows.reduce((total, row) => total + figure(row), 0);
+  const allVolume = Math.max(1, sum(volume));
+  const allBusyUs = Math.max(
+    1_000_000,
+    sum((row) => row.busyUs),
+  );
+  return heaviestFirst(rows, (row) => volume(row) / allVolume + (2 * row.busyUs) / allBusyUs);
+}
 
 /** The readings of a member that count once `member` has arrived, oldest first. */
 function withReading(readings, member) {
@@ -78,8 +88,8 @@ function userRows(histories) {
     if (readings.length > 1) addRates(rowOf, readings[0], latest);
     for (const [user, { limit }] of byUser(latest)) if (limit) rowOf(user).limits.set(latest.nodeName, limit);
   }
-  const active = [...rows.values()].filter((row) => userWeight(row) > 0 || row.limits.size > 0);
-  return heaviestFirst(active, userWeight);
+  const active = [...rows.values()].filter((row) => volume(row) > 0 || row.busyUs > 0 || row.limits.size > 0);
+  return ranked(active);
 }
 
 /** Sums the `subjects` or `addresses` of the members. The other fields of a row are from its busiest member. */

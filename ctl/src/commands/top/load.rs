@@ -8,9 +8,8 @@ use vaylix_admin_proto::v1::*;
 /// Rates cover the newest readings of a member that span at most this time, but at least two readings.
 const WINDOW_MS: u64 = 10_000;
 
-/// Users are ranked by their requests and watch changes. This much traffic or thread time counts as one more request.
+/// When users and keys are ranked, this much traffic counts as one more request.
 const BYTES_PER_REQUEST: f64 = 16_384.0;
-const BUSY_SECONDS_PER_REQUEST: f64 = 0.000_1;
 
 /// The load of the members that have answered. All lists begin with the busiest.
 #[derive(Default, Serialize)]
@@ -80,21 +79,28 @@ impl LoadHistory {
         add_limits(&mut users, members);
 
         let mut users: Vec<_> = users.into_values().collect();
-        users.retain(|user| user.weight() > 0.0 || user.limit.is_some());
-        users.sort_by(|a, b| b.weight().total_cmp(&a.weight()));
+        users.retain(|user| user.volume() > 0.0 || user.busy_threads > 0.0 || user.limit.is_some());
+        rank(&mut users);
         Load { users, subjects: merge_subjects(members), addresses: merge_addresses(members) }
     }
 }
 
 impl UserLoad {
-    fn weight(&self) -> f64 {
+    /// Requests, watch changes and traffic as one rate.
+    fn volume(&self) -> f64 {
         let requests = self.reads_per_second + self.writes_per_second + self.other_requests_per_second;
         let bytes = self.received_bytes_per_second + self.sent_bytes_per_second;
-        requests
-            + self.watch_changes_per_second
-            + bytes / BYTES_PER_REQUEST
-            + self.busy_threads / BUSY_SECONDS_PER_REQUEST
+        requests + self.watch_changes_per_second + bytes / BYTES_PER_REQUEST
     }
+}
+
+/// Sorts users by their share of the volume plus their share of thread time. The latter counts twice, so that a few
+/// expensive requests outrank many cheap ones. It is a share of at least one thread, because small times are mostly noise.
+fn rank(users: &mut [UserLoad]) {
+    let all_volume = users.iter().map(UserLoad::volume).sum::<f64>().max(1.0);
+    let all_threads = users.iter().map(|user| user.busy_threads).sum::<f64>().max(1.0);
+    let weight = |user: &UserLoad| user.volume() / all_volume + 2.0 * user.busy_threads / all_threads;
+    users.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
 }
 
 fn load_of<'a>(users: &'a mut BTreeMap<String, UserLoad>, user: &str) -> &'a mut UserLoad {
@@ -243,6 +249,28 @@ mod tests {
             "it has restarted"
         );
         assert_eq!(reads(&mut history, vec![reading("n1", 2, &[("new", 20, 57)])]), ["new 7"]);
+    }
+
+    #[test]
+    fn thread_time_outranks_volume_only_when_it_is_large() {
+        let first_with = |busy_threads| {
+            let many = UserLoad {
+                user: "many".to_owned(),
+                reads_per_second: 5_000.0,
+                busy_threads: 0.02,
+                ..UserLoad::default()
+            };
+            let few = UserLoad {
+                user: "few".to_owned(),
+                reads_per_second: 3.0,
+                busy_threads,
+                ..UserLoad::default()
+            };
+            let mut users = [many, few];
+            rank(&mut users);
+            users[0].user.clone()
+        };
+        assert_eq!([0.2, 0.9].map(first_with), ["many", "few"]);
     }
 
     #[test]

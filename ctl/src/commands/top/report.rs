@@ -144,17 +144,17 @@ async fn collect(mut source: Source, view: View<'_>, history: &mut LoadHistory) 
     let (statuses, activity) = tokio::join!(statuses, source.client.call(Kind::READ, request));
 
     let mut report = ClusterReport::default();
-    match statuses {
-        Ok(statuses) => {
-            report.other_members = statuses.other_members;
-            report.missing = statuses.missing;
+    match activity {
+        Ok(activity) => {
+            report.missing = activity.missing;
+            report.load = Some(history.add(&activity.members));
         }
         Err(error) => report.error = Some(error),
     }
-    match activity {
-        Ok(activity) => {
-            add_missing(&mut report.missing, activity.missing);
-            report.load = Some(history.add(&activity.members));
+    match statuses {
+        Ok(statuses) => {
+            report.other_members = statuses.other_members;
+            add_missing(&mut report.missing, statuses.missing);
         }
         Err(error) => report.error = Some(error),
     }
