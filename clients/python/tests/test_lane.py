@@ -10,6 +10,7 @@ from support import ACCEPTS, Caller, bytes32, health
 
 from vaylix import DeniedError, InvalidError, OutcomeUnknownError, UnavailableError, commands
 from vaylix._connection import AbsentError, closed
+from vaylix._numbering import OPEN_WRITES_MAX
 from vaylix.errors import local
 
 INCR, GET, REGISTER, HEALTH = 0x0C, 0x03, 0x83, 0x3A
@@ -349,3 +350,17 @@ def test_many_calls_of_which_some_are_lost_are_each_answered_once() -> None:
                 break
             client.answer(request, number(count))
     assert sorted(call.result() for call in calls) == list(range(1, 101))
+
+
+def test_refused_writes_are_sent_again_while_later_ones_wait_for_a_number() -> None:
+    client = Caller()
+    for _ in range(OPEN_WRITES_MAX + 1):
+        client.call(commands.incr("n"))
+    client.accept()
+    client.register()
+    refused = client.requests()
+    assert len(refused) == OPEN_WRITES_MAX
+    for request in refused:
+        client.refuse(request, "SRV-012")
+    client.pass_time(0.1)
+    assert len(client.requests()) == OPEN_WRITES_MAX

@@ -454,7 +454,13 @@ impl Lane {
                     }
                     return;
                 }
-                Ok(Preparation::Wait) => return self.waiting.push_front(pending),
+                Ok(Preparation::Wait) => {
+                    self.waiting.push_front(pending);
+                    if self.sent.is_empty() && self.advance_numbered() {
+                        continue;
+                    }
+                    return;
+                }
                 Err(OutcomeUnknown) => {
                     self.fail(pending, None);
                     continue;
@@ -467,6 +473,13 @@ impl Lane {
                 Err(_) => return self.waiting.push_front(pending),
             }
         }
+    }
+
+    /// Moves refused writes to the front: only their answers free a number. Returns whether there are any.
+    fn advance_numbered(&mut self) -> bool {
+        let lacks_number = |pending: &Pending| pending.write.id().is_none();
+        self.waiting.make_contiguous().sort_by_key(lacks_number);
+        self.waiting.front().is_some_and(|pending| !lacks_number(pending))
     }
 
     fn remember(&mut self, sent: Sent) {

@@ -552,6 +552,25 @@ async fn more_writes_than_the_cluster_remembers_wait_for_their_turn() {
 }
 
 #[tokio::test]
+async fn refused_writes_are_sent_again_while_later_ones_wait_for_a_number() {
+    let refused = AtomicUsize::new(0);
+    let server = Server::start(move |command, write| match write {
+        Some(_) if refused.fetch_add(1, Ordering::Relaxed) < 2000 => {
+            refuse(Code::RateLimitExceeded, "paused")
+        }
+        _ => usual(command),
+    });
+    let server = server.await;
+    let db = connect(&[&server]).await;
+    let mut tasks = JoinSet::new();
+    for number in 0..1100 {
+        let db = db.clone();
+        tasks.spawn(async move { db.increment(format!("{number}")).await.unwrap() });
+    }
+    within(tasks.join_all()).await;
+}
+
+#[tokio::test]
 async fn all_who_wait_for_a_refused_login_share_each_retry() {
     let logins = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&logins);
