@@ -51,7 +51,9 @@ pub(super) async fn run(mut session: Session, options: &LimitOptions) -> Result<
     let answer = session.client.call(Kind::CHANGE, request).await?;
 
     let name = escaped(&options.name);
-    let nodes = escaped(&answer.node_names.join(", "));
+    // A standalone server usually has no name.
+    let is_alone = answer.node_names.len() == 1 && answer.missing.is_empty();
+    let nodes = if is_alone { "this node".to_owned() } else { escaped(&answer.node_names.join(", ")) };
     let until = time::timestamp(time::now_ms().saturating_add(duration_ms));
     let text = match requests_per_second {
         None => format!("{name} is not limited on {nodes}"),
