@@ -213,7 +213,7 @@ fn a_paused_user_can_use_its_locks_and_do_nothing_else() {
     }
     call(&mut own, "multi").unwrap();
     assert!(is_limited(&mut own, "get a"));
-    call(&mut own, "set data changed").unwrap();
+    own.call_queued(&set_command("data", "changed")).unwrap();
     assert_eq!(&*call(&mut own, "exec").unwrap_err().code, "SRV-100");
     assert_eq!(call(&mut other, "get data"), Ok(Reply::Value("v".into())));
     assert_eq!(shop.control(&server, "GET", "/v1/keys/data", ""), 429);
@@ -432,9 +432,11 @@ fn a_transaction_with_more_commands_than_the_rate_runs_and_is_charged() {
     let shop = App::create(&server, "shop");
     let mut session = shop.connect(&server);
     limit(&server, &shop, 1);
-    for line in [&["multi"][..], &["incr n"; 60], &["exec"]].concat() {
-        call(&mut session, line).unwrap();
+    call(&mut session, "multi").unwrap();
+    for _ in 0..60 {
+        session.call_queued(&set_command("n", "v")).unwrap();
     }
+    call(&mut session, "exec").unwrap();
     assert!(is_limited(&mut session, "get n"));
 }
 
@@ -533,7 +535,7 @@ fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
         return skip::report("VAYLIX_RELEASED_PROGRAMS is missing");
     };
     let programs = Path::new(&releases).join("0.18");
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
     let (leader, followers) = cluster.roles();
     let old = followers[0];
     cluster.kill(old);
@@ -541,6 +543,7 @@ fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
     cluster.start_node(old).unwrap();
     let server = cluster.server(leader).unwrap();
     let shop = App::create(server, "shop");
+    let mut at_old = shop.connect(cluster.server(old).unwrap());
     let mut client = isolated(programs.join("vaylix-client"));
     client.args([
         "--url",
@@ -548,7 +551,7 @@ fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
         "lock",
         "job",
         "--ttl",
-        "5",
+        "10",
         "--",
         "sh",
         "-c",
@@ -556,10 +559,9 @@ fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
     ]);
     client.stdin(Stdio::piped());
     let mut holder = Process::spawn(client).unwrap();
-    while holder.next_line().unwrap().unwrap() != "held" {}
+    assert_eq!(holder.next_line().unwrap().unwrap(), "held");
     let _open_input = holder.take_stdin();
 
-    let mut at_old = shop.connect(cluster.server(old).unwrap());
     let reason = format!("node {} is missing: it runs release 0.18 or earlier", node_name(old));
     ctl::run(server, "user limit shop 0 --for 1h").fails(3, &[&reason]);
     ctl::run(cluster.server(old).unwrap(), "user limit shop off").failed(1, "earlier release");
