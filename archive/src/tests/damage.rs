@@ -113,6 +113,8 @@ fn authentic_entries_that_lead_to_another_state_fail_the_digest() {
             );
         }
         node.assert_restores(Some(first.time_ms()), &first);
+        let drilled = node.folder.verify(Held::UsedKeys, &ProgressTracker::default()).newest;
+        assert!(matches!(drilled, Err(Error::Refused(why)) if why.contains("a digest that does not match")));
     }
 }
 

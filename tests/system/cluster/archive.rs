@@ -266,7 +266,8 @@ fn an_archive_leaves_room_on_its_disk() {
     let place = Place::new();
     fs::create_dir(mount.data_dir()).unwrap();
     let location = format!("file://{}", mount.data_dir().display());
-    let server = Server::start(&["--archive", &location, "--archive-key-file", &place.key]).unwrap();
+    let flags = ["--archive", &location, "--archive-key-file", &place.key, "--metrics-bind", "127.0.0.1:0"];
+    let server = Server::start(&flags).unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
     let refusal = (0..12).find_map(|number| {
         let mut value = vec![0; 200_000];
