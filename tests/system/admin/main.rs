@@ -4,6 +4,7 @@
 
 mod access;
 mod access_files;
+mod activity;
 mod archive;
 mod audit;
 mod backup;
