@@ -24,11 +24,12 @@ const TOO_STRICT_ASSERTIONS: [&str; 2] = [
 ];
 
 pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
+pub(crate) const SEVERAL_LEARNERS: &str = "learners that catch up at the same time";
 pub(crate) const UNREACHABLE_LEADER: &str = "an unreachable leader";
 pub(crate) const WITHOUT_PARTICIPANTS: &str = "a source without its participants";
 
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
-pub(crate) const RARE_STATES: [(&str, &str); 20] = [
+pub(crate) const RARE_STATES: [(&str, &str); 21] = [
     (SNAPSHOT_INSTALLED, "installing a snapshot from the leader"),
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
@@ -43,6 +44,7 @@ pub(crate) const RARE_STATES: [(&str, &str); 20] = [
     ("a node on an old copy", "the data directory is an old copy"),
     ("a node beside old copies", "has applied writes that its leader lacks"),
     ("a member that returns without its data", "member is rejoining without data"),
+    (SEVERAL_LEARNERS, "adding a member while another one catches up"),
     ("a repair from memory", "storage repaired method=\"memory\""),
     ("a damaged member that rejoins", "storage repaired method=\"rejoin\""),
     ("a crash while files are set aside", "interrupted while it set damaged files aside"),

@@ -47,7 +47,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
-use self::journal::{RARE_STATES, RECOVERY_STATES, UNREACHABLE_LEADER};
+use self::journal::{RARE_STATES, RECOVERY_STATES, SEVERAL_LEARNERS, UNREACHABLE_LEADER};
 use self::plan::{Fault, Incident, Plan, RECOVERY_SEEDS, Victim};
 use self::run::{Run, Summary};
 use self::world::seconds;
@@ -269,6 +269,12 @@ fn followers_with_findings_take_over_from_a_full_leader() {
 fn a_leader_is_elected_beside_a_successor_that_cannot_store_its_vote() {
     let incidents = plan::restart_beside_sick_disk(Fault::ExhaustedDisk);
     expect_progress_unless(InjectedFault::FailedCandidateWaitedFor, 3, &incidents);
+}
+
+#[test]
+fn two_replacements_catch_up_at_the_same_time() {
+    let plan = |seed| Plan::scripted(seed, 5, &plan::simultaneous_replacements(seconds(10)));
+    expect_states(&[SEVERAL_LEARNERS], Summary::default(), SCRIPTED_SEEDS, plan);
 }
 
 #[test]

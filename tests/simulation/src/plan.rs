@@ -240,6 +240,13 @@ impl Plan {
             add_sick_disk(sick_rng, shape, &mut incidents);
         }
 
+        let join_rng = &mut Rng::with_seed(seed.rotate_left(u64::BITS / 4));
+        if shape.nodes == 5 && join_rng.bool() {
+            let at = millis(join_rng.u64(10_000..90_000));
+            incidents.extend(simultaneous_replacements(at));
+            incidents.push(interrupted_catch_up(join_rng, at));
+        }
+
         let otherwise = pick(rng, [Ending::Nothing, Ending::Recovery]);
         Self {
             seed,
@@ -325,6 +332,40 @@ pub(crate) fn closed_zone(at: Duration) -> [Incident; 2] {
             lasts: seconds(40),
         },
     ]
+}
+
+/// The first two of five nodes lose their disks. Slow links make them receive their snapshots at the same time.
+pub(crate) fn simultaneous_replacements(at: Duration) -> [Incident; 4] {
+    let slow_link = |node| Incident {
+        at,
+        victim: Victim::Node(node),
+        fault: Fault::Delayed(millis(200)),
+        lasts: seconds(15),
+    };
+    let lost_disks = Fault::LostDisks { at_once: 2, rounds: 1 };
+    [
+        Incident { at, victim: Victim::All, fault: Fault::Snapshot, lasts: Duration::ZERO },
+        Incident { at, victim: Victim::Node(0), fault: lost_disks, lasts: seconds(1) },
+        slow_link(0),
+        slow_link(1),
+    ]
+}
+
+/// A fault at about the time when the [replacements](simultaneous_replacements) that began `at` catch up.
+fn interrupted_catch_up(rng: &mut Rng, at: Duration) -> Incident {
+    let crash = draw_crash(rng);
+    let (victim, fault) = pick(
+        rng,
+        [
+            (Victim::Leader, crash),
+            (Victim::Leader, Fault::HandsOver),
+            (Victim::Leader, Fault::Snapshot),
+            (Victim::Leader, Fault::Isolated),
+            (Victim::Node(0), crash),
+            (Victim::Node(0), Fault::Frozen),
+        ],
+    );
+    Incident { at: at + millis(rng.u64(2_000..9_000)), victim, fault, lasts: draw_duration(rng) }
 }
 
 /// An isolated leader fills its window, while its successor purges a shorter log. It then gets a snapshot, and
