@@ -11,6 +11,7 @@ use vaylix_testkit::wire::{self, set_command};
 use vaylix_testkit::{Mount, Server, Stall, binary, ctl, http};
 
 use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, TIMEOUT, until};
+use crate::transfer::{FREQUENT_STATE_CHECKS, expect_equal_digest};
 
 /// Calls of a node by its former id. They take as long as several elections.
 const CALLS: usize = 15;
@@ -637,7 +638,7 @@ fn a_follower_without_space_for_a_snapshot_stays_up_and_catches_up_later() {
         "--pitr-retain-bytes",
         "0",
     ];
-    let mut cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::start(3, &[&flags[..], &FREQUENT_STATE_CHECKS].concat());
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");
     let (leader, followers) = cluster.roles();
@@ -667,6 +668,7 @@ fn a_follower_without_space_for_a_snapshot_stays_up_and_catches_up_later() {
     });
     mount.free();
     cluster.nodes[small].expect("k", b"w");
+    expect_equal_digest(&cluster, small);
 }
 
 /// Runs `vaylix pitr` and returns what it printed.

@@ -1,6 +1,7 @@
 //! Values of every size, and snapshot transfers.
 
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use vaylix_testkit::timeouts::elections;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Link, Party, Stall, http};
 
+use crate::recover::mixed::previous_release;
 use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
 #[test]
@@ -194,6 +196,24 @@ fn a_restore_of_several_log_entries_is_on_every_node_and_survives_a_kill() {
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
+const NO_RETENTION: [&str; 4] = ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"];
+pub(crate) const FREQUENT_STATE_CHECKS: [&str; 2] = ["--replication-state-check-entries", "4"];
+
+/// Waits until a new comparison finds that the node has the digest of the quorum, without a repair.
+pub(crate) fn expect_equal_digest(cluster: &Cluster, node: usize) {
+    let mut observer = cluster.nodes[node].login();
+    let mut checked =
+        || observer.entries(&Command::ShowReplication).unwrap().remove("state_checked_sequence");
+    let before = checked();
+    let mut writer = cluster.nodes[cluster.leader()].login();
+    until("the digests are compared", || {
+        assert_eq!(writer.call(&Command::Incr { key: "compared".into() }).unwrap().err(), None);
+        (checked() != before).then_some(())
+    });
+    let log = cluster.server(node).unwrap().take_log();
+    assert!(!log.iter().any(|line| line.contains("diverged")), "{log:?}");
+}
+
 /// Slow enough that a test that polls sees every chunk, and not so slow that heartbeats are delayed.
 const BYTES_PER_SECOND: u32 = 700_000;
 
@@ -204,7 +224,7 @@ fn cluster_with_a_lagging_node() -> (Cluster, usize, usize) {
     let log = "RUST_LOG=info,openraft::replication=warn";
     let mut cluster = Cluster::start_with_proxies(
         3,
-        &[&SLOW_ELECTIONS[..], &["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", log]].concat(),
+        &[&SLOW_ELECTIONS[..], &NO_RETENTION, &FREQUENT_STATE_CHECKS, &[log]].concat(),
     );
     let (leader, followers) = cluster.roles();
     let behind = followers[0];
@@ -234,11 +254,12 @@ fn received(node: &mut Connection) -> Option<u64> {
     node.entries(&Command::ShowReplication).ok()?.get("incoming_snapshot_bytes")?.parse().ok()
 }
 
-/// Waits until the node has what [`write_and_purge`] wrote.
-fn expect_all(node: &Node) {
+/// Waits until the node has what [`write_and_purge`] wrote, and the digest of the others.
+fn expect_all(cluster: &Cluster, node: usize) {
     for at in [0, 20, 39] {
-        node.expect(&format!("big{at}"), &noise(200_000, at));
+        cluster.nodes[node].expect(&format!("big{at}"), &noise(200_000, at));
     }
+    expect_equal_digest(cluster, node);
 }
 
 #[test]
@@ -267,7 +288,7 @@ fn a_snapshot_transfer_resumes_after_each_broken_connection() {
         }
     });
     cluster.network().heal();
-    expect_all(&cluster.nodes[behind]);
+    expect_all(&cluster, behind);
 }
 
 #[test]
@@ -292,7 +313,7 @@ fn an_abandoned_snapshot_transfer_resumes_where_it_stopped() {
         (now > held).then_some(())
     });
     cluster.network().heal();
-    expect_all(&cluster.nodes[behind]);
+    expect_all(&cluster, behind);
 }
 
 #[test]
@@ -307,7 +328,52 @@ fn a_snapshot_transfer_starts_over_when_either_side_was_restarted() {
     cluster.kill(leader);
     cluster.network().heal();
     cluster.await_other_leader(leader, TIMEOUT).unwrap();
-    expect_all(&cluster.nodes[behind]);
+    expect_all(&cluster, behind);
     cluster.nodes[leader].start();
     cluster.await_caught_up(TIMEOUT).unwrap();
+}
+
+/// `None` stands for this release.
+fn transfer_between(sender: Option<&Path>, receiver: Option<&Path>) {
+    const RECEIVER: usize = 2;
+    let flags = [&SLOW_ELECTIONS[..], &NO_RETENTION, &FREQUENT_STATE_CHECKS, &["RUST_LOG=info"]].concat();
+    let mut cluster = Cluster::prepare(3, &flags);
+    for (node, program) in [sender, sender, receiver].into_iter().enumerate() {
+        cluster.use_program(node, program);
+    }
+    cluster.start_all();
+    cluster.settle();
+
+    // A node with data loads the stored snapshot, and an empty one decodes it while it arrives.
+    for is_empty in [false, true] {
+        cluster.kill(RECEIVER);
+        if is_empty {
+            cluster.wipe(RECEIVER).unwrap();
+        }
+        let leader = &cluster.nodes[cluster.leader()];
+        let pairs = (0..4).map(|at| (format!("a-text{at}").into(), vec![b't'; 200_000].into())).collect();
+        assert_eq!(leader.call(&Command::MSet { pairs }), Ok(Reply::Ok));
+        write_and_purge(leader);
+        cluster.nodes[RECEIVER].start();
+        cluster.server(RECEIVER).unwrap().wait_for_log("installing a snapshot from the leader").unwrap();
+        expect_all(&cluster, RECEIVER);
+    }
+
+    // The other release starts on what the receiver has stored.
+    cluster.kill(RECEIVER);
+    cluster.use_program(RECEIVER, sender);
+    cluster.nodes[RECEIVER].start();
+    expect_all(&cluster, RECEIVER);
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn a_node_of_the_previous_release_receives_a_snapshot() {
+    transfer_between(None, Some(&previous_release()));
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn a_snapshot_of_the_previous_release_is_received() {
+    transfer_between(Some(&previous_release()), None);
 }

@@ -15,7 +15,7 @@ use super::steps::{
 use crate::archive::Place;
 use crate::support::{Cluster, FAST_ELECTIONS, Node};
 
-pub(super) fn previous_release() -> PathBuf {
+pub(crate) fn previous_release() -> PathBuf {
     let programs = std::env::var_os("VAYLIX_LAST_RELEASE").expect("the directory of the previous release");
     std::path::absolute(programs).unwrap().join("vaylix")
 }

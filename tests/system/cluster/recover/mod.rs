@@ -10,7 +10,7 @@ mod damage;
 mod false_alarms;
 mod former_members;
 mod locks;
-mod mixed;
+pub(crate) mod mixed;
 mod old_nodes;
 mod point_in_time;
 mod preconditions;
