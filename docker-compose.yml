@@ -61,8 +61,8 @@ x-node: &node
   depends_on:
     settings:
       condition: service_completed_successfully
-  # A leader that stops transfers leadership first; every node takes a snapshot.
-  stop_grace_period: 30s
+  # A leader that stops transfers leadership first; every node may take a snapshot.
+  stop_grace_period: 2m
   # A node is healthy when it serves clients. The check requires no authentication.
   healthcheck: &healthcheck
     test: ["CMD", "vaylixctl", "health", "--endpoint", "localhost:9174"]
