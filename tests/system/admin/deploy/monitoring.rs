@@ -54,6 +54,18 @@ fn metrics(cluster: &Cluster, node: usize) -> SocketAddr {
     cluster.metrics_address(node).unwrap()
 }
 
+/// The page of the administrator, which has the series per prefix and per user too.
+fn full_page(cluster: &Cluster, node: usize) -> String {
+    let authorization = http::basic(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1);
+    let headers = [("authorization", authorization.as_str())];
+    http::request(cluster.admin_address(node).unwrap(), "GET", "/metrics", &headers, b"").unwrap().text()
+}
+
+/// Whether a metric or a query needs the [`full_page`].
+fn is_per_user(text: &str) -> bool {
+    text.contains("vaylix_user_")
+}
+
 /// The rows of the reference for a page of metrics.
 fn reference_rows(page: &str) -> BTreeSet<String> {
     let described =
@@ -93,11 +105,9 @@ backup, snapshot or verification. The archive metrics require `--archive`, and t
             maintenance.verify_storage(by_admin(VerifyStorageRequest {})).await.unwrap().into_inner();
         while progress.message().await.unwrap().is_some() {}
     });
-    let authorization = http::basic(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1);
     // On a busy machine, a page leaves out the parts that take too long.
     let page = wait::until("a page has all its parts", || {
-        let headers = [("authorization", authorization.as_str())];
-        let page = http::request(admin_address(server), "GET", "/metrics", &headers, b"").unwrap().text();
+        let page = full_page(&cluster, leader);
         let parts = [
             "vaylix_prefix_keys",
             "vaylix_quota",
@@ -119,7 +129,11 @@ fn every_metric_of_rules_and_dashboard_exists() {
     // Without a backup there is no metric of its time.
     let mut connection = Connection::login(cluster.server(leader).unwrap().address()).unwrap();
     connection.call(&Command::Backup).unwrap().unwrap();
-    let exported = || names(&http::get(metrics(&cluster, leader), "/metrics").unwrap().text());
+    let exported = || {
+        let mut exported = names(&http::get(metrics(&cluster, leader), "/metrics").unwrap().text());
+        exported.extend(names(&full_page(&cluster, leader)).into_iter().filter(|name| is_per_user(name)));
+        exported
+    };
     for file in ["prometheus/rules.yml", "grafana/vaylix.json"] {
         let text = fs::read_to_string(deployed(file)).unwrap();
         let watched = names(&text);
@@ -145,7 +159,8 @@ fn arguments<'a>(text: &'a str, functions: &[&str]) -> Vec<&'a str> {
 fn rates_are_those_of_counters() {
     const SUFFIXES: [&str; 3] = ["_bucket", "_sum", "_count"];
     let (_archive, cluster) = start(1);
-    let page = http::get(metrics(&cluster, 0), "/metrics").unwrap().text();
+    let page =
+        wait::until("a page has its users", || Some(full_page(&cluster, 0)).filter(|page| is_per_user(page)));
     let has_type = |name: &str, kind: &str| page.contains(&format!("# TYPE {name} {kind}\n"));
     for file in ["prometheus/rules.yml", "grafana/vaylix.json"] {
         let text = fs::read_to_string(deployed(file)).unwrap();
@@ -247,8 +262,17 @@ fn prometheus_evaluates_the_rules_and_scrapes_every_node() {
         .replace(r#""n1:9176", "n2:9176", "n3:9176""#, &nodes.join(", "))
         .replace("15s", "1s");
     assert!(config.contains(&nodes[0]), "the targets were replaced: {config}");
+    let (user, password) = DEFAULT_LOGIN;
+    let control_plane = cluster.admin_address(0).unwrap();
+    let authenticated_job = format!(
+        "  - job_name: users
+    basic_auth: {{ username: {user}, password: {password} }}
+    static_configs: [{{ targets: ['{control_plane}'] }}]
+    metric_relabel_configs: [{{ source_labels: [__name__], regex: vaylix_user_.*, action: keep }}]
+"
+    );
     let path = dir.path().join("prometheus.yml");
-    fs::write(&path, config).unwrap();
+    fs::write(&path, config + &authenticated_job).unwrap();
     let checked = isolated("promtool").args(["check", "config"]).arg(&path).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
@@ -269,7 +293,7 @@ fn prometheus_evaluates_the_rules_and_scrapes_every_node() {
         Some(answer["data"]["result"].get(0)?["value"][1].as_str()?.to_owned())
     };
     for (query, expected) in [
-        ("count(up==1)", "3"),
+        ("count(up==1)", "4"),
         ("sum(vaylix_node_leader)", "1"),
         ("count(vaylix_node_ready==1)", "3"),
         ("count(vaylix_peer_lag_entries)", "2"),
@@ -278,7 +302,8 @@ fn prometheus_evaluates_the_rules_and_scrapes_every_node() {
         assert!(is_so.is_ok(), "{query}: {:?}", count(query));
     }
     for query in dashboard_queries() {
-        let query = query.replace("$job", "vaylix").replace("$__rate_interval", "5s");
+        let job = if is_per_user(&query) { "users" } else { "vaylix" };
+        let query = query.replace("$job", job).replace("$__rate_interval", "5s");
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         assert!(wait::within(&query, TIMEOUT, || count(&encoded)).is_ok(), "nothing answers {query}");
     }
