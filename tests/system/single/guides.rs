@@ -4,6 +4,7 @@ use std::fs;
 
 use vaylix_testkit::Server;
 use vaylix_testkit::port::free_port;
+use vaylix_testkit::wait::until;
 
 use crate::page_shell::{Shell, section};
 
@@ -12,6 +13,7 @@ const FLAGS: &str = include_str!("../../../docs/flags.md");
 const LOCAL_CLUSTER: &str = include_str!("../../../docs/local-cluster.md");
 const PIPELINE: &str = include_str!("../../../docs/ci-pipeline.md");
 const TEAMS: &str = include_str!("../../../docs/teams.md");
+const TROUBLESHOOTING: &str = include_str!("../../../docs/troubleshooting.md");
 const ACCESS_FILES: &str = include_str!("../../../docs/reference/access-files.md");
 
 /// The first YAML block of a page.
@@ -121,4 +123,33 @@ fn the_flag_file_rolls_out_by_company_and_within_a_country() {
     shell.follow(section(FLAGS, "Rolling out within a group"));
     shell.follow(section(FLAGS, "Retiring a flag"));
     assert!(!shell.run("vaylixctl flag list").contains("instant-pay"));
+}
+
+#[test]
+fn the_steps_for_slow_requests_lead_to_the_user_and_the_key() {
+    let server = Server::start(&[]).unwrap();
+    let mut shell = Shell::connected_to(&server);
+    let steps = section(TROUBLESHOOTING, "Requests are slow");
+    let commands: Vec<_> = steps.lines().filter(|line| line.starts_with("vaylixctl ")).collect();
+    let [overview, of_user, limit, lift, slow_requests] = commands[..] else { panic!("{commands:?}") };
+    shell.run("url=$(vaylixctl app create shop --read shop/)");
+    shell.run("yes 'get shop/price' | VAYLIX_URL=$url vaylix-client >/dev/null &");
+    let output =
+        until("the client floods", || Some(shell.run(overview)).filter(|text| text.contains("\nshop ")));
+
+    let (_, users) = output.split_once("\nUSER ").unwrap();
+    assert!(users.lines().nth(1).unwrap().starts_with("shop "), "{output}");
+    let keys = shell.run(of_user);
+    assert!(keys.lines().nth(1).unwrap().contains(" shop/price "), "{keys}");
+    for head in
+        ["NOTE", "LINK", "READS/s", "WRITES/s", "OTHER/s", "REFUSED/s", "CHANGES/s", "IN/s", "OUT/s", "SIZE"]
+    {
+        assert!(steps.contains(head) && (output.contains(head) || keys.contains(head)), "{head}");
+    }
+
+    shell.run(limit);
+    assert!(shell.run(overview).contains("200/s for "));
+    shell.run(lift);
+    assert!(!shell.run(overview).contains("200/s for "));
+    shell.run(slow_requests);
 }
