@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
+mod activity;
 mod archive;
 mod audit;
 mod binary_keys;

@@ -101,6 +101,30 @@ fn access_files_require_an_administrator_on_release_0_17() {
     apply_and_review(&program).failed(2, "servers before release 0.18");
 }
 
+/// Release 0.18 is the last that reports no users.
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn top_names_the_members_that_report_no_users() {
+    let Some(releases) = std::env::var_os("VAYLIX_RELEASED_PROGRAMS") else {
+        return skip::report("VAYLIX_RELEASED_PROGRAMS is missing");
+    };
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.use_program(2, Some(&std::path::absolute(releases).unwrap().join("0.18/vaylix")));
+    cluster.start_all();
+    cluster.settle();
+    let [new, old] = [0, 2].map(|node| cluster.admin_address(node).unwrap().to_string());
+
+    for (endpoints, has_users) in [(new.clone(), true), (format!("{old},{new}"), true), (old, false)] {
+        let plain = ctl::ctl(&endpoints, &["top", "--once"]).ok();
+        assert_eq!(plain.lines().count(), 1 + endpoints.split(',').count(), "{plain}");
+        let details = ctl::ctl(&endpoints, &["top", "--once", "--details"]);
+        details.fails(3, &["node n3 is missing: it runs"]);
+        assert_eq!(details.stdout.contains("\nUSER "), has_users, "{details:?}");
+        ctl::ctl(&endpoints, &["top", "--once", "--of-user", "vaylix"])
+            .failed(3, "node n3 is missing: it runs");
+    }
+}
+
 fn lead(trial: &Trial, node: usize) {
     trial.cluster.promote(node, TIMEOUT).unwrap();
     trial.wait_until_recovered();
