@@ -14,8 +14,9 @@ use vaylix_engine::state::{ReadBudget, StateView, Strangers, lock_of};
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::{Etcd, Outcome, conclude};
+use crate::core::activity::subject::Subject;
 use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::{Caller, Gateway, Identity, Operation, errors, leases};
+use crate::core::{Caller, Gateway, Identity, Keys, Operation, errors, leases};
 
 /// The locks for which a [`Contender`] exists on this node.
 #[derive(Default)]
@@ -80,6 +81,7 @@ impl Etcd {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::EtcdRead);
             let mut context = self.begin(caller, &operation).await?;
+            context.name_subject(|| Subject::of(Some(Keys::Span(&contender.span()))));
             let outcome = async {
                 let read = Txn::of(Step::Range(Range { span: contender.span(), ..Range::default() }));
                 // Read before the view is taken, so that the view is no older than the scanned state.
