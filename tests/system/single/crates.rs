@@ -112,28 +112,32 @@ fn has_doctests(source: &str) -> bool {
     fences.step_by(2).any(|language| language != "text")
 }
 
-/// The words in backticks.
-fn code(cell: &str) -> impl Iterator<Item = &str> {
-    cell.split('`').skip(1).step_by(2)
+#[test]
+fn the_architecture_lists_every_crate() {
+    for folder in Crates::read().unwrap().0.keys() {
+        let row = format!("\n| `{folder}/` |");
+        assert_eq!(ARCHITECTURE.matches(&row).count(), 1, "ARCHITECTURE.md needs one row for `{folder}/`");
+    }
 }
 
+/// Cargo rejects a dependency that points upwards, because it would form a cycle. It accepts one that skips a
+/// layer.
 #[test]
-fn the_architecture_lists_every_crate_with_its_dependencies() {
+fn only_the_layers_above_a_crate_depend_on_it() {
     let Crates(crates) = Crates::read().unwrap();
-    let section = ARCHITECTURE.split("\n## ").find(|section| section.starts_with("Crates\n")).unwrap();
-    let rows: Vec<Vec<&str>> = section
-        .lines()
-        .filter_map(|line| Some(line.strip_prefix('|')?.strip_suffix('|')?.split('|').collect()))
-        .collect();
-    for (folder, uses) in &crates {
-        let real: BTreeSet<_> =
-            uses.iter().map(String::as_str).filter(|used| crates.contains_key(*used)).collect();
-        let own = rows.iter().filter(|row| code(row[0]).any(|name| name == format!("{folder}/")));
-        let listed: Vec<BTreeSet<_>> = own.map(|row| code(row[row.len() - 1]).collect()).collect();
-        assert_eq!(
-            listed,
-            [real],
-            "ARCHITECTURE.md needs one row for `{folder}/` whose last column has what it uses"
-        );
+    for (used, allowed) in [
+        ("dataplane", &["server"][..]),
+        ("controlplane", &["server"]),
+        ("etcd", &["server"]),
+        ("openfeature", &["server"]),
+        ("access", &["controlplane", "dataplane", "etcd", "openfeature", "server"]),
+        ("archive", &["access", "server"]),
+        ("consensus", &["access", "archive", "server"]),
+        ("engine", &["access", "access/audit", "access/policy", "archive", "consensus", "server"]),
+        ("openraft", &["consensus"]),
+    ] {
+        let users = crates.iter().filter(|(_, uses)| uses.contains(used));
+        let users: Vec<_> = users.map(|(folder, _)| folder.as_str()).collect();
+        assert_eq!(users, allowed, "the crates that depend on {used}");
     }
 }

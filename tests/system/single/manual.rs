@@ -47,7 +47,7 @@ fn pages() -> Vec<Page> {
 
     let in_folders = ["docs", "docs/reference", "tests"].into_iter().flat_map(entries);
     paths.extend(in_folders.filter(|path| path.extension().is_some_and(|end| end == "md")));
-    let suites = entries("tests").chain(["bench".into()]);
+    let suites = entries("tests").chain(["bench".into(), "consensus".into()]);
     paths.extend(suites.map(|suite| suite.join("README.md")).filter(|path| root().join(path).exists()));
     paths.sort();
     assert!(paths.len() > 15, "{paths:?}");

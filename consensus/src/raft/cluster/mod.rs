@@ -1,6 +1,6 @@
 //! What a node does as a cluster member, beyond what openraft does.
 //!
-//! [`Cluster`] constructs the components, which `ARCHITECTURE.md` lists, and assembles their reports. [`RpcHandler`]
+//! [`Cluster`] constructs the components, which the README lists, and assembles their reports. [`RpcHandler`]
 //! dispatches the requests of other nodes to them.
 //!
 //! # Why it is safe

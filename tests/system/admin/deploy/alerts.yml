@@ -692,7 +692,7 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "the archive is more than a minute behind the cluster"
-              description: "Run vaylixctl archive status to see why. See docs/recovery.md, When the archive fails."
+              description: "Run vaylixctl archive status to see why. See docs/archive-stores.md, When the archive fails."
       - { eval_time: 15m, alertname: VaylixArchiveUnreachable, exp_alerts: [] }
       - eval_time: 17m
         alertname: VaylixArchiveUnreachable
@@ -700,7 +700,7 @@ tests:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
               summary: "a cannot access the archive"
-              description: "Check the node's server log for the cause. See docs/recovery.md, When the archive fails."
+              description: "Check the node's server log for the cause. See docs/archive-stores.md, When the archive fails."
       - { eval_time: 19m, alertname: VaylixArchiveGap, exp_alerts: [] }
       - eval_time: 22m
         alertname: VaylixArchiveGap
@@ -708,7 +708,7 @@ tests:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
               summary: "a has left a gap in the archive"
-              description: "Run vaylixctl archive status to see which time ranges cannot be restored. See docs/recovery.md, When the archive fails."
+              description: "Run vaylixctl archive status to see which time ranges cannot be restored. See docs/archive-stores.md, When the archive fails."
   # One drill passes, at the start; they are due every hour. Later one fails, and a copy of a node archives too.
   - interval: 1m
     input_series:
@@ -724,7 +724,7 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "the last restore drill failed"
-              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
+              description: "Run vaylixctl archive status to see why. See docs/archive-stores.md, Restore drills."
       - { eval_time: 99m, alertname: VaylixArchiveConflict, exp_alerts: [] }
       - eval_time: 102m
         alertname: VaylixArchiveConflict
@@ -732,7 +732,7 @@ tests:
           - exp_labels: { job: vaylix, severity: page }
             exp_annotations:
               summary: "archiving has stopped: the archive contains entries that this cluster did not write"
-              description: "See docs/recovery.md, When the archive fails."
+              description: "See docs/archive-stores.md, When the archive fails."
       - { eval_time: 180m, alertname: VaylixArchiveNotProven, exp_alerts: [] }
       - eval_time: 183m
         alertname: VaylixArchiveNotProven
@@ -740,7 +740,7 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "no restore drill has passed for twice the drill interval"
-              description: "Old objects are not deleted from the archive until a drill passes. See docs/recovery.md, Restore drills."
+              description: "Old objects are not deleted from the archive until a drill passes. See docs/archive-stores.md, Restore drills."
   # The archive loses an hour on the second day, and then refuses deletions.
   - interval: 2m
     input_series:
@@ -754,7 +754,7 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "part of the archive's retention period can no longer be restored"
-              description: "Run vaylixctl archive status to see the affected time ranges. See docs/recovery.md, When the archive fails."
+              description: "Run vaylixctl archive status to see the affected time ranges. See docs/archive-stores.md, When the archive fails."
       - { eval_time: 55h, alertname: VaylixArchiveLostTimes, exp_alerts: [] }
       - { eval_time: 39h, alertname: VaylixArchiveRetentionFailed, exp_alerts: [] }
       - eval_time: 41h
@@ -763,7 +763,7 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "the leader cannot delete old objects from the archive"
-              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
+              description: "Run vaylixctl archive status to see why. See docs/archive-stores.md, Restore drills."
   # One drill is skipped, and later all are for four hours. Node a deletes history early, and then regains its window.
   - interval: 5m
     input_series:
@@ -778,7 +778,7 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "restore drills are being skipped, so nothing is deleted from the archive"
-              description: "Run vaylixctl archive status to see why. See docs/recovery.md, Restore drills."
+              description: "Run vaylixctl archive status to see why. See docs/archive-stores.md, Restore drills."
       - { eval_time: 370m, alertname: VaylixArchiveDrillsSkipped, exp_alerts: [] }
       - eval_time: 30m
         alertname: VaylixRecoveryWindowShort
@@ -801,4 +801,4 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "an archive is configured on some nodes, but no leader is writing to it"
-              description: "Set --archive on all nodes. See docs/recovery.md, The archive."
+              description: "Set --archive on all nodes. See docs/archive-stores.md, Enabling the archive."

@@ -1,8 +1,8 @@
-//! Components use each other only as `ARCHITECTURE.md` says, and keep their state to themselves.
+//! Components use each other only as `consensus/README.md` says, and keep their state to themselves.
 
 use std::path::{Path, PathBuf};
 
-const ARCHITECTURE: &str = include_str!("../../../../../ARCHITECTURE.md");
+const README: &str = include_str!("../../../../README.md");
 
 /// The modules that assemble the components.
 const ASSEMBLY: [&str; 4] = ["mod", "rpc_handler", "append_queue", "tests"];
@@ -33,7 +33,7 @@ fn fields<'a>(code: &'a str, name: &str) -> Vec<&'a str> {
 
 #[test]
 fn each_component_uses_only_the_rows_above_it() {
-    let table = ARCHITECTURE.split("\n## ").find(|section| section.starts_with("The cluster")).unwrap();
+    let table = README.split("\n## ").find(|section| section.starts_with("Components")).unwrap();
     let row_of = |module: &str| table.find(&format!("\n| `{module}` |"));
     for entry in root().read_dir().unwrap() {
         let path = entry.unwrap().path();
@@ -41,7 +41,7 @@ fn each_component_uses_only_the_rows_above_it() {
         if ASSEMBLY.contains(&module) {
             continue;
         }
-        let row = row_of(module).unwrap_or_else(|| panic!("ARCHITECTURE.md does not list {module}"));
+        let row = row_of(module).unwrap_or_else(|| panic!("consensus/README.md does not list {module}"));
         let all = code(&path);
         let top = if path.is_dir() { code(&path.join("mod.rs")) } else { all.clone() };
         assert!(
