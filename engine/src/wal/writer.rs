@@ -46,7 +46,7 @@ use super::shared::{Batch, Next, Rotation, Shared, Work};
 use super::snapshot_space::SnapshotSpace;
 use vaylix_proto::Code;
 
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, drop_cached};
 use crate::disk_progress;
 use crate::error::{DiskErrorKind, Result, StorageError, failed_to};
 use crate::keyring::Keyring;
@@ -56,6 +56,9 @@ use crate::presence::FileId;
 /// A larger frame is written and synced in parts, so that no sync takes long, and a slow disk can be distinguished from
 /// one that hangs ([`disk_progress`]).
 const PART_BYTES: usize = 4 << 20;
+/// Frames are larger than this on average only while a node catches up or restores: clients fill an entry
+/// with 1 MiB at most.
+const BULK_FRAME_BYTES_MIN: u64 = 5 << 18;
 /// How long a write may stay unsynced under [`SyncPolicy::Flush`].
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the thread tries to allocate space while there is none.
@@ -646,6 +649,7 @@ impl Writer {
         let is_next_ready = || self.preallocator.as_ref().is_some_and(SegmentPreallocator::is_ready);
         if is_unusable || is_full || (self.active.ordinal > 0 && end > self.active.zeroed && is_next_ready())
         {
+            self.drop_cached_bulk();
             let previous = self.previous(first.index)?;
             let next = NextSegment::Continue { start: first.index, previous, supersedes: false };
             match self.replace_active(next, bytes, is_unusable) {
@@ -663,6 +667,19 @@ impl Writer {
             self.active.allocated = end;
         }
         Ok(())
+    }
+
+    /// During a bulk write, drops the segment before the active one from the page cache. The next segment then
+    /// reuses that memory, which costs the kernel less than new pages, and displaces no other file. A snapshot
+    /// follows such a write, so a start will not read the segment.
+    fn drop_cached_bulk(&self) {
+        if self.active.end / u64::from(self.active.ordinal.max(1)) < BULK_FRAME_BYTES_MIN {
+            return;
+        }
+        let path = self.shared.state.lock().log.segments.iter().nth_back(1).map(|closed| closed.path.clone());
+        if let Some(path) = path {
+            drop_cached(&path);
+        }
     }
 
     /// Makes everything written durable.
