@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use vaylix_engine::histogram::{DurationHistogram, SharedDurationHistogram};
+use vaylix_proto::Opcode;
 use vaylix_proto::table::{Class, Rules};
 
 /// The class of a request. Metrics have a label with its name.
@@ -38,6 +39,21 @@ impl RequestClass {
             Self::Admin => "admin",
             Self::Refused => "refused",
         }
+    }
+
+    /// The class of a command. Each request needs it twice, and a table is cheaper than the command's rules.
+    pub(crate) const fn of_opcode(opcode: Opcode) -> Self {
+        const BY_OPCODE: &[RequestClass; 256] = &{
+            let mut classes = [RequestClass::Refused; 256];
+            let mut at = 0;
+            while at < Opcode::ALL.len() {
+                let opcode = Opcode::ALL[at];
+                classes[opcode as usize] = RequestClass::of(&opcode.rules());
+                at += 1;
+            }
+            classes
+        };
+        BY_OPCODE[opcode as usize]
     }
 
     /// The class of the requests with these rules.
@@ -94,8 +110,6 @@ impl Latencies {
 
 #[cfg(test)]
 mod tests {
-    use vaylix_proto::Opcode;
-
     use super::*;
 
     #[test]
@@ -122,7 +136,7 @@ mod tests {
             (Opcode::CreateUser, RequestClass::Admin),
             (Opcode::Restore, RequestClass::Admin),
         ] {
-            assert_eq!(RequestClass::of(&opcode.rules()), class, "{}", opcode.name());
+            assert_eq!(RequestClass::of_opcode(opcode), class, "{}", opcode.name());
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The leader writes the other audit events of a forwarded request. It does not count the request, because it cannot
 //! see how long the link and the follower have delayed it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,9 +36,11 @@ impl ClientContext {
     }
 
     /// Counts a new request. A login is counted with its response, when its user is known.
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(&self, mut entry: Box<Entry>) -> RequestContext {
-        if !self.is_remote && entry.operation != AuditOperation::Command(Opcode::Auth) {
+        if self.is_remote {
+            entry.counting = Counting::Elsewhere;
+        } else if !matches!(entry.operation, AuditOperation::Command(Opcode::Auth)) {
             entry.count(&self.totals);
         }
         RequestContext(Some(entry))
@@ -87,7 +90,7 @@ impl ClientInfo {
     }
 
     /// The address of the client.
-    pub(crate) fn address(&self) -> std::net::IpAddr {
+    pub(crate) fn address(&self) -> IpAddr {
         self.connection.peer.ip()
     }
 }
@@ -105,7 +108,7 @@ impl RequestContext {
 }
 
 impl Entry {
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, totals: &UserTotals) {
         self.counting = Counting::Done;
         if let Some(weight) = totals.count_request(self.operation.class()) {

@@ -320,7 +320,7 @@ impl ClientContext {
             reservation: None,
             audit_details: None,
             is_forwarded: false,
-            counting: if self.is_remote { Counting::Elsewhere } else { Counting::Pending },
+            counting: Counting::Pending,
             sample: None,
             names: None,
             changes_audited_keys: false,
@@ -360,7 +360,7 @@ impl AuditOperation {
 
     const fn class(self) -> RequestClass {
         match self {
-            Self::Command(opcode) => RequestClass::of(&opcode.rules()),
+            Self::Command(opcode) => RequestClass::of_opcode(opcode),
             Self::Admin(kind) => RequestClass::of(&kind.rules()),
             Self::RateLimit | Self::Decode => RequestClass::Refused,
         }

@@ -75,9 +75,12 @@ pub(crate) struct UserLimits {
 impl UserLimits {
     #[inline]
     fn of_client(&self, client: &ClientContext) -> Option<Arc<UserLimit>> {
-        if !self.has_any.load(Ordering::Relaxed) {
-            return None;
-        }
+        if self.has_any.load(Ordering::Relaxed) { self.look_up(client) } else { None }
+    }
+
+    /// A function of its own, so that the check before it is inlined.
+    #[cold]
+    fn look_up(&self, client: &ClientContext) -> Option<Arc<UserLimit>> {
         self.by_user.load().get(client.identity()?.user()).cloned()
     }
 
