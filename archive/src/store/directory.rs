@@ -109,7 +109,8 @@ impl Store for Directory {
         let read = |path: &Path, range: &Range<u64>| {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(range.start))?;
-            let mut content = Vec::new();
+            let len = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+            let mut content = Vec::with_capacity(usize::try_from(len).unwrap_or(0));
             file.take(range.end - range.start).read_to_end(&mut content).map(|_| content)
         };
         let paths = wanted.iter().map(|(name, range)| (self.0.join(name), range));

@@ -1,5 +1,6 @@
 //! What the files of a node contribute to its [`Report`]. All of it blocks.
 
+use std::iter;
 use std::path::Path;
 
 use openraft::Membership;
@@ -8,7 +9,7 @@ use vaylix_engine::layout::{Contents, KeptFolder};
 use vaylix_engine::lock::LockMode;
 use vaylix_engine::pitr::{self, RecoveryTarget};
 use vaylix_engine::wal::{ReadOnlyLog, RecordId};
-use vaylix_engine::{DataDir, Kek, Keyring, StorageError, replacement, snapshot, verify, vote};
+use vaylix_engine::{DataDir, Kek, Keyring, StorageError, read_ahead, replacement, snapshot, verify, vote};
 use vaylix_proto::Code;
 
 use super::marker::{Action, Marker};
@@ -129,12 +130,16 @@ pub(crate) fn check_startable(dir: &DataDir, kek: Option<Kek>) -> Result<(), Sto
     HardState::load(dir, &keyring)?.ok_or_else(|| vote::missing(dir))?;
 
     let covered = snapshot::covered(dir, &keyring)?;
-    if covered.is_some() {
-        snapshot::check_last(dir, &keyring)?;
-    }
-
+    let has_snapshot = covered.is_some();
     let covered = covered.map_or(0, |last| last.index);
-    let log = ReadOnlyLog::open(dir, &keyring, covered, &mut |_| Ok(()))?;
+
+    let open_log = iter::once_with(|| ReadOnlyLog::open(dir, &keyring, covered, &mut |_| Ok(())));
+    let log = read_ahead("wal-read", open_log, |opened| {
+        if has_snapshot {
+            snapshot::check_last(dir, &keyring)?;
+        }
+        opened.next().expect("opening the log does not panic")
+    })??;
     require_no_gap(dir, log.purged(), covered)
 }
 
