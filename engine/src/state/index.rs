@@ -277,17 +277,26 @@ impl Index {
     /// Adds entries to the tables of the staged restore, which is expected to end with `expected_len` keys.
     pub(super) fn stage(&self, entries: Vec<Entry>, expected_len: usize) {
         let Some(tables) = &mut *self.staged.lock() else { return };
-        let rehash = |held: &Entry| self.hash(held.key_bytes());
-        for entry in entries {
-            let hash = self.hash(entry.key_bytes());
-            let table = &mut tables[shard_of(hash)].entries;
-            let len = table.len();
-            if len == table.capacity() {
-                let steps = successors(Some(expected_len / SHARDS), |step| Some(step / STAGED_GROWTH_FACTOR));
-                let next = steps.take_while(|step| *step > len).last();
-                table.reserve(next.map_or(0, |next| next - len), rehash);
+        let mut entries = entries.into_iter();
+        while entries.len() > 0 {
+            let group: Group<Entry> = entries.by_ref().take(PREFETCH_KEYS_MAX).collect();
+            group.iter().for_each(Entry::prefetch);
+            let hashes: Group<u64> = group.iter().map(|entry| self.hash(entry.key_bytes())).collect();
+            // Loads the part of each table that the entry goes to; see `Group`.
+            for &hash in &hashes {
+                black_box(tables[shard_of(hash)].entries.find(hash, |_| true));
             }
-            table.entry(hash, |held| *held == entry, rehash).insert(entry);
+
+            for (entry, hash) in group.into_iter().zip(hashes) {
+                let table = &mut tables[shard_of(hash)].entries;
+                let len = table.len();
+                if len == table.capacity() {
+                    let steps =
+                        successors(Some(expected_len / SHARDS), |step| Some(step / STAGED_GROWTH_FACTOR));
+                    self.grow(table, steps.take_while(|step| *step > len).last());
+                }
+                table.entry(hash, |held| *held == entry, |held| self.hash(held.key_bytes())).insert(entry);
+            }
         }
     }
 
@@ -331,7 +340,7 @@ impl Index {
 
     fn change(&self, table: &mut HashTable<Entry>, hash: u64, change: &Change) {
         if table.len() == table.capacity() {
-            self.grow(table);
+            self.grow(table, None);
         }
         let key = change.key();
         let slot = table.entry(hash, |held| held.key_bytes() == key, |held| self.hash(held.key_bytes()));
@@ -343,11 +352,11 @@ impl Index {
         }
     }
 
-    /// Moves the entries to a table with room for as many again. The table could do that itself, but it would
-    /// wait for the cache miss of each key in turn.
+    /// Moves the entries to a table of this capacity, or else with room for as many again. The table could do that
+    /// itself, but it would wait for the cache miss of each key in turn.
     #[cold]
-    fn grow(&self, table: &mut HashTable<Entry>) {
-        let grown = HashTable::with_capacity(2 * table.len().max(1));
+    fn grow(&self, table: &mut HashTable<Entry>, capacity: Option<usize>) {
+        let grown = HashTable::with_capacity(capacity.unwrap_or(2 * table.len().max(1)));
         let mut entries = std::mem::replace(table, grown).into_iter();
         while entries.len() > 0 {
             let group: Group<Entry> = entries.by_ref().take(PREFETCH_KEYS_MAX).collect();

@@ -103,12 +103,25 @@ impl Keyspace {
 
     /// Writes an entry, and returns the one of the same key that it replaces.
     pub(super) fn put(&mut self, entry: Entry) -> Option<Entry> {
+        self.put_with(Tree::insert, entry)
+    }
+
+    /// The same for entries that usually arrive in ascending order.
+    pub(super) fn put_ascending(&mut self, entry: Entry) -> Option<Entry> {
+        self.put_with(Tree::insert_ascending, entry)
+    }
+
+    fn put_with(
+        &mut self,
+        insert: impl FnOnce(&mut Tree, Entry) -> Option<Entry>,
+        entry: Entry,
+    ) -> Option<Entry> {
         let noted = (entry.deadline().is_some() || entry.lease().is_some()).then(|| entry.clone());
         self.sum.add(hash_of_entry(&entry));
         let modified = entry.modified();
         let contenders = self.leases.contenders().len();
         let is_binary = entry.has_binary_key();
-        let replaced = self.entries.insert(entry);
+        let replaced = insert(&mut self.entries, entry);
         self.binary_len += usize::from(is_binary && replaced.is_none());
         if let Some(replaced) = &replaced {
             self.subtract(replaced);

@@ -67,7 +67,7 @@ impl StagedRestore {
             // Without revisions: that of the restore is not known yet.
             let attributes = Attributes { version, deadline, ..Attributes::default() };
             let entry = Entry::with_age_at_base(&entry.key, &entry.value, attributes, age);
-            let replaced_age = self.keys.put(entry.clone()).map(|replaced| replaced.age_at_base());
+            let replaced_age = self.keys.put_ascending(entry.clone()).map(|replaced| replaced.age_at_base());
             let is_still_known = |age_max: &u32| replaced_age != Some(*age_max) || age >= *age_max;
             self.age_max = self.age_max.filter(is_still_known).map(|age_max| age_max.max(age));
             added.push(entry);

@@ -92,6 +92,13 @@ impl SharedLeaf {
     }
 }
 
+/// What is known about the position of an entry that is written.
+#[derive(Clone, Copy)]
+enum Position {
+    Unknown,
+    AfterAll,
+}
+
 /// The result of writing an entry.
 enum Put {
     Added,
@@ -151,11 +158,31 @@ impl Tree {
 
     /// Inserts an entry, and returns the previous one of its key.
     pub(super) fn insert(&mut self, entry: Entry) -> Option<Entry> {
+        self.insert_at(Position::Unknown, entry)
+    }
+
+    /// The same for entries that usually arrive in ascending order. One after all others needs no search.
+    pub(super) fn insert_ascending(&mut self, entry: Entry) -> Option<Entry> {
+        let is_after_all = self.last().is_some_and(|last| *last < entry);
+        self.insert_at(if is_after_all { Position::AfterAll } else { Position::Unknown }, entry)
+    }
+
+    fn last(&self) -> Option<&Entry> {
+        let mut node = &self.root.as_ref()?.node;
+        loop {
+            match node {
+                Node::Branch(branch) => node = &branch.children.last()?.node,
+                Node::Leaf(leaf) => return leaf.entries.last(),
+            }
+        }
+    }
+
+    fn insert_at(&mut self, position: Position, entry: Entry) -> Option<Entry> {
         let Some(root) = &mut self.root else {
             self.root = Some(Child::leaf([entry].into_iter().collect()));
             return None;
         };
-        match root.put(Size::of(&entry), entry) {
+        match root.put(position, Size::of(&entry), entry) {
             Put::Replaced(replaced) => return Some(replaced),
             Put::Added => {}
             Put::Split(fence, right) => {
@@ -335,10 +362,10 @@ impl Child {
     }
 
     /// `size` is that of the entry.
-    fn put(&mut self, size: Size, entry: Entry) -> Put {
+    fn put(&mut self, position: Position, size: Size, entry: Entry) -> Put {
         let put = match &mut self.node {
-            Node::Leaf(leaf) => Arc::make_mut(leaf).put(entry),
-            Node::Branch(branch) => Arc::make_mut(branch).put(size, entry),
+            Node::Leaf(leaf) => Arc::make_mut(leaf).put(position, entry),
+            Node::Branch(branch) => Arc::make_mut(branch).put(position, size, entry),
         };
         let gone = match &put {
             Put::Added => Size::default(),
@@ -440,8 +467,12 @@ impl Leaf {
         search(&self.entries, key)
     }
 
-    fn put(&mut self, entry: Entry) -> Put {
-        let at = match self.find(entry.key_bytes()) {
+    fn put(&mut self, position: Position, entry: Entry) -> Put {
+        let found = match position {
+            Position::Unknown => self.find(entry.key_bytes()),
+            Position::AfterAll => Err(self.entries.len()),
+        };
+        let at = match found {
             Ok(at) => return Put::Replaced(std::mem::replace(&mut self.entries[at], entry)),
             Err(at) => at,
         };
@@ -506,9 +537,12 @@ impl Branch {
         )
     }
 
-    fn put(&mut self, size: Size, entry: Entry) -> Put {
-        let at = self.child_of(entry.key_bytes());
-        let (fence, right) = match self.children[at].put(size, entry) {
+    fn put(&mut self, position: Position, size: Size, entry: Entry) -> Put {
+        let at = match position {
+            Position::Unknown => self.child_of(entry.key_bytes()),
+            Position::AfterAll => self.fences.len(),
+        };
+        let (fence, right) = match self.children[at].put(position, size, entry) {
             Put::Split(fence, right) => (fence, right),
             done => return done,
         };
@@ -695,7 +729,8 @@ mod tests {
             let mut kept = Vec::new();
             for (edit, version) in edits.into_iter().zip(1..) {
                 let mut put = |key: Vec<u8>| {
-                    let replaced = tree.insert(entry(&key, version)).map(|entry| entry.version());
+                    let insert = if version % 2 == 0 { Tree::insert } else { Tree::insert_ascending };
+                    let replaced = insert(&mut tree, entry(&key, version)).map(|entry| entry.version());
                     assert_eq!(replaced, model.insert(key, version));
                 };
                 match edit {
@@ -755,7 +790,8 @@ mod tests {
     fn keys_that_arrive_in_order_fill_the_leaves() {
         let mut tree = Tree::default();
         for number in 0..100_000_u64 {
-            tree.insert(entry(format!("key:{number:012}").as_bytes(), number));
+            let insert = if number % 3 == 0 { Tree::insert } else { Tree::insert_ascending };
+            insert(&mut tree, entry(format!("key:{number:012}").as_bytes(), number));
         }
         check_tree(&tree);
         let mut leaves = 0;
