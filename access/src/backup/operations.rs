@@ -4,6 +4,7 @@ use std::io::Read;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use vaylix_consensus::throttle;
 use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
@@ -238,7 +239,14 @@ impl Backups {
             let is_admin = is_admin?;
             let remove = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
                 check_replacement(dir, path, is_admin, should_continue)?;
-                dir.remove(path)
+                let removed = dir.remove(path)?;
+                // A restore does not wait for the space of its upload. Whoever deletes a backup may need that space.
+                if is_temporary(path)
+                    && let Err(error) = throttle::spawn_low("backup-remove", Box::new(|_| drop(removed)))
+                {
+                    tracing::debug!(%error, "the upload was freed without a separate thread");
+                }
+                Ok(())
             };
             self.with_file(&path, FileWork::Local, remove).await
         })

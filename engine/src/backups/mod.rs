@@ -197,11 +197,12 @@ impl BackupDir {
         Ok(checked)
     }
 
-    /// Removes a backup, its manifest first. Durable on return.
+    /// Removes a backup, its manifest first. Durable on return. The file system frees its space when the returned
+    /// reader is dropped, which takes seconds for gigabytes.
     ///
     /// # Errors
     /// [`BackupError::Rejected`] or [`BackupError::Io`], also when there is none of that name.
-    pub fn remove(&self, path: &str) -> Result<(), BackupError> {
+    pub fn remove(&self, path: &str) -> Result<BackupReader, BackupError> {
         let inner = &*self.0;
         let location = inner.locate_input(path)?;
         let _guard = inner.lock_directory(&location.directory);
@@ -210,11 +211,12 @@ impl BackupDir {
             return Err(BackupError::Rejected(path.to_owned()));
         }
         // Fails unless the name is that of a regular file.
-        drop(BackupReader::open(&location, path, inner.last_check.clone())?);
+        let removed = BackupReader::open(&location, path, inner.last_check.clone())?;
         location.directory.remove(&location.manifest(), &inner.probe)?;
         location.directory.sync(&inner.probe)?;
         location.directory.remove(&location.name, &inner.probe)?;
-        Ok(location.directory.sync(&inner.probe)?)
+        location.directory.sync(&inner.probe)?;
+        Ok(removed)
     }
 
     /// Opens a backup for reading. It stays readable when its files are renamed, replaced or removed.
