@@ -17,10 +17,12 @@ use super::MESSAGE_BYTES_MAX;
 
 /// Bytes of a message in one chunk.
 const CHUNK_BYTES: usize = 1 << 20;
-/// For a distant peer, chunks of this size are compressed. For a nearby one only full chunks are: a batch is smaller,
-/// and its writes would wait longer for the compression than for the link.
+/// For a distant peer, chunks of this size are compressed.
 const DISTANT_COMPRESSION_BYTES_MIN: usize = 256 << 10;
 const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(5);
+/// For a nearby peer, only the full chunks of a longer message are compressed. A batch or a part of a restore is not
+/// longer, and would wait more for the compression than for the link.
+const NEARBY_PLAIN_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 
 /// The most that is reserved for a message because an earlier one was as long.
 const RESERVED_BYTES_MAX: usize = 6 * CHUNK_BYTES;
@@ -32,14 +34,15 @@ const _: () = assert!(CHUNK_BYTES + 64 < FRAME_LEN_MAX as usize, "a chunk fits i
 
 /// An encoder for the chunks of responses and of the handshake.
 pub(super) fn encoder(compression: Compression) -> FrameEncoder {
-    request_encoder(compression, Duration::ZERO)
+    FrameEncoder::new(compression, CHUNK_BYTES, FRAME_LEN_MAX)
 }
 
-/// An encoder for the chunks of requests to a peer with this round trip time.
-pub(super) fn request_encoder(compression: Compression, round_trip: Duration) -> FrameEncoder {
-    let threshold_bytes =
-        if round_trip >= DISTANT_ROUND_TRIP_MIN { DISTANT_COMPRESSION_BYTES_MIN } else { CHUNK_BYTES };
-    FrameEncoder::new(compression, threshold_bytes, FRAME_LEN_MAX)
+/// An encoder for the chunks of a request of `len` bytes to a peer with this round trip time.
+pub(super) fn request_encoder(compression: Compression, round_trip: Duration, len: usize) -> FrameEncoder {
+    if round_trip >= DISTANT_ROUND_TRIP_MIN {
+        return FrameEncoder::new(compression, DISTANT_COMPRESSION_BYTES_MIN, FRAME_LEN_MAX);
+    }
+    encoder(if len > NEARBY_PLAIN_BYTES_MAX { compression } else { Compression::None })
 }
 
 /// Splits a message into chunks.
@@ -162,15 +165,16 @@ mod tests {
     #[test]
     fn a_batch_is_compressed_only_for_a_distant_peer() {
         let is_compressed = |len, round_trip| {
-            let mut encoder = request_encoder(Compression::Zstd, round_trip);
+            let mut encoder = request_encoder(Compression::Zstd, round_trip, len);
             let mut out = BytesMut::new();
-            let chunk = (LAST, vec![0; len].into());
+            let chunk = split(vec![0; len].into()).next().unwrap();
             put_request(&mut encoder, &mut out, [0; 16], Opcode::ReplicationAppend, &chunk).unwrap();
-            out.len() < len
+            out.len() < chunk.1.len()
         };
         assert!(!is_compressed(CHUNK_BYTES / 2, Duration::ZERO));
         assert!(is_compressed(CHUNK_BYTES / 2, DISTANT_ROUND_TRIP_MIN));
-        assert!(is_compressed(CHUNK_BYTES, Duration::ZERO));
+        assert!(!is_compressed(NEARBY_PLAIN_BYTES_MAX, Duration::ZERO));
+        assert!(is_compressed(NEARBY_PLAIN_BYTES_MAX + 1, Duration::ZERO));
     }
 
     #[test]

@@ -89,9 +89,10 @@ impl PeerConnection {
 
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
         let last_received = Arc::new(Mutex::new(Instant::now()));
-        let encoder = chunking::request_encoder(agreement.compression, round_trip);
-        let task = tokio::spawn(run(stream, input, encoder, receiver, channel, Arc::clone(&last_received)))
-            .abort_handle();
+        let encoder_for = move |len| chunking::request_encoder(agreement.compression, round_trip, len);
+        let task =
+            tokio::spawn(run(stream, input, encoder_for, receiver, channel, Arc::clone(&last_received)))
+                .abort_handle();
         Ok(Self { calls, last_received, was_member, task })
     }
 
@@ -170,7 +171,7 @@ type Pending = Mutex<HashMap<[u8; 16], oneshot::Sender<Result<Bytes, Unreachable
 async fn run(
     stream: Stream,
     mut input: Input,
-    encoder: FrameEncoder,
+    encoder_for: impl Fn(usize) -> FrameEncoder,
     receiver: mpsc::Receiver<PendingCall>,
     channel: Channel,
     last_received: Arc<Mutex<Instant>>,
@@ -192,7 +193,7 @@ async fn run(
             }
         }
     };
-    let send = send_requests(&mut write, encoder, receiver, &pending, channel);
+    let send = send_requests(&mut write, encoder_for, receiver, &pending, channel);
     let ended = tokio::select! {
         ended = receive => ended,
         ended = send => ended,
@@ -205,7 +206,7 @@ async fn run(
 /// Sends requests until no caller is left. Those that wait together go in one write.
 async fn send_requests(
     write: &mut (impl AsyncWrite + Unpin),
-    mut encoder: FrameEncoder,
+    encoder_for: impl Fn(usize) -> FrameEncoder,
     mut receiver: mpsc::Receiver<PendingCall>,
     pending: &Pending,
     channel: Channel,
@@ -225,6 +226,7 @@ async fn send_requests(
             number += 1;
             let id = number.to_be_bytes();
             pending.lock().insert(id, answer);
+            let mut encoder = encoder_for(body.len());
             for chunk in chunking::split(body) {
                 chunking::put_request(&mut encoder, &mut out, id, opcode, &chunk)
                     .map_err(Unreachable::new)?;
