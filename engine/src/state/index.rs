@@ -325,15 +325,16 @@ impl Index {
             base_revision: keys.base_revision(),
         };
         let mut tables: Vec<_> = std::iter::repeat_with(table).take(SHARDS).collect();
-        let mut ahead = keys.iter();
-        for (position, entry) in keys.iter().enumerate() {
-            if position % PREFETCH_KEYS_MAX == 0 {
-                ahead.by_ref().take(PREFETCH_KEYS_MAX).for_each(Entry::prefetch);
+        let mut entries = keys.iter().peekable();
+        while entries.peek().is_some() {
+            let group: Group<&Entry> = entries.by_ref().take(PREFETCH_KEYS_MAX).collect();
+            group.iter().copied().for_each(Entry::prefetch);
+            // A clone is an atomic operation, which would wait for the cache miss of the insertion before it.
+            let clones: Group<Entry> = group.into_iter().cloned().collect();
+            for entry in clones {
+                let hash = self.hash(entry.key_bytes());
+                tables[shard_of(hash)].entries.insert_unique(hash, entry, |held| self.hash(held.key_bytes()));
             }
-            let hash = self.hash(entry.key_bytes());
-            tables[shard_of(hash)]
-                .entries
-                .insert_unique(hash, entry.clone(), |entry| self.hash(entry.key_bytes()));
         }
         tables
     }
