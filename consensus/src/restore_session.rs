@@ -24,9 +24,12 @@ use crate::send_window::SendWindow;
 /// Faster commits count as this long. A few parts then queue, and processors work while disks sync.
 const PART_TIME_MIN: Duration = Duration::from_millis(30);
 
-/// Parts are larger while they commit within this time, which halves the syncs. On a slow disk or link they would delay
-/// other writes for longer.
+/// Parts are larger while they commit within this time, which halves the syncs. On a slow disk or link they could time
+/// out.
 const LARGE_PART_TIME_MAX: Duration = Duration::from_millis(60);
+
+/// A write waits for the parts before it. So after a write, this many parts stay small.
+const SMALL_PARTS_AFTER_WRITE: u32 = 256;
 
 /// The peers still get such a part while the leader writes it. The rest is for the head of the log entry.
 const LARGE_PART_BYTES_MAX: usize = PARALLEL_APPEND_BYTES_MAX - 4096;
@@ -45,6 +48,10 @@ pub struct RestoreSession {
     window: SendWindow,
     /// How long the latest part took to commit.
     part_time: Duration,
+    /// The revision of the state after that part. Only other writes change it.
+    revision: Option<u64>,
+    /// Parts before this number stay small.
+    small_until: u32,
     leases: Option<Arc<ImportedLeases>>,
     _guard: OwnedMutexGuard<()>,
 }
@@ -79,6 +86,8 @@ impl RestoreSession {
             in_flight: VecDeque::new(),
             window: SendWindow::default(),
             part_time: Duration::MAX,
+            revision: None,
+            small_until: 0,
             leases: None,
             _guard: guard,
         }
@@ -87,7 +96,8 @@ impl RestoreSession {
     /// The estimated bytes that the entries of the next part should have at most.
     #[must_use]
     pub fn part_bytes_max(&self) -> usize {
-        if self.part_time <= LARGE_PART_TIME_MAX { LARGE_PART_BYTES_MAX } else { RESTORE_PART_BYTES_MAX }
+        let is_large = self.part_time <= LARGE_PART_TIME_MAX && self.parts >= self.small_until;
+        if is_large { LARGE_PART_BYTES_MAX } else { RESTORE_PART_BYTES_MAX }
     }
 
     /// Proposes the next entries, and returns when there is room for more. Pass about
@@ -138,7 +148,10 @@ impl RestoreSession {
             return Ok(());
         };
         match answer.await {
-            Ok(_) => {
+            Ok(Committed { revision, .. }) => {
+                if self.revision.replace(revision).is_some_and(|before| before != revision) {
+                    self.small_until = self.parts.saturating_add(SMALL_PARTS_AFTER_WRITE);
+                }
                 self.part_time = sent_at.elapsed();
                 self.window.record(self.part_time.max(PART_TIME_MIN));
             }

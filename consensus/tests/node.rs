@@ -427,6 +427,11 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         session.add(part(5..15)).await.unwrap();
         session.flush().await.unwrap();
         assert_eq!(node.local().reader.staged_count(), 20);
+        assert_eq!(
+            session.part_bytes_max(),
+            vaylix_consensus::limits::RESTORE_PART_BYTES_MAX,
+            "others write"
+        );
         assert_eq!(node.local().reader.root().len(), 2);
         // Authorized under rules that have changed: the caller may try again.
         assert_eq!(session.commit(99, None).await, Err(ProposeError::Stale));
