@@ -250,14 +250,15 @@ fn a_paused_user_can_use_its_locks_and_do_nothing_else() {
 }
 
 #[test]
-fn a_lock_that_was_broken_before_the_pause_can_still_be_checked() {
+fn a_lock_that_was_deleted_before_the_pause_can_still_be_checked() {
     let server = Server::start(&[]).unwrap();
     let shop = App::create(&server, "shop");
     let mut own = shop.connect(&server);
     call(&mut own, "set older v").unwrap();
     let lease = grant(&mut own, 600);
     call(&mut own, &format!("lock a lease {lease}")).unwrap();
-    ctl::run(&server, "lock break a --yes").ok();
+    // Unlike `lock break`, a delete leaves no trace of the lock.
+    call(&mut own, "del a").unwrap();
     call(&mut own, "set a v").unwrap();
     limit(&server, &shop, 0);
 
@@ -265,6 +266,22 @@ fn a_lock_that_was_broken_before_the_pause_can_still_be_checked() {
     assert!(call(&mut own, "show key a").is_ok());
     until("such reads run out", || is_limited(&mut own, "show key a").then_some(()));
     until("the next check is allowed", || call(&mut own, "show key a").ok());
+}
+
+#[test]
+fn a_lock_that_was_broken_before_the_pause_can_be_checked_if_its_lease_has_other_keys() {
+    let server = Server::start(&[]).unwrap();
+    let shop = App::create(&server, "shop");
+    let mut own = shop.connect(&server);
+    let lease = grant(&mut own, 600);
+    for line in ["lock a", "set address v"] {
+        call(&mut own, &format!("{line} lease {lease}")).unwrap();
+    }
+    ctl::run(&server, "lock break a --yes").ok();
+    limit(&server, &shop, 0);
+
+    assert_eq!(call(&mut own, "show key a"), Ok(Reply::NotFound));
+    assert!(is_limited(&mut own, "show key missing"));
 }
 
 #[test]
@@ -302,6 +319,7 @@ fn a_paused_etcd_client_can_use_its_locks_and_do_nothing_else() {
         ("kv/txn", if_held(json!({ "request_txn": { "success": [{ "request_put": key("data/1") }] } }))),
         ("lock/unlock", key("data/1")),
         ("lock/lock", json!({ "name": base64("new"), "lease": 1 })),
+        ("election/campaign", json!({ "name": base64("job"), "lease": 1, "value": base64("changed") })),
         ("election/leader", json!({ "name": base64("data") })),
         ("lease/grant", json!({ "TTL": 60 })),
         ("lease/leases", json!({})),
@@ -326,6 +344,8 @@ fn a_paused_etcd_client_can_use_its_locks_and_do_nothing_else() {
         ("kv/range", key("broken/2")),
         ("kv/range", folder("job", 1)),
         ("election/leader", json!({ "name": base64("job") })),
+        ("lock/lock", json!({ "name": base64("job"), "lease": 1 })),
+        ("election/campaign", json!({ "name": base64("job"), "lease": 1 })),
         ("kv/txn", if_held(json!({ "request_delete_range": key("job/1") }))),
         ("lock/unlock", key("spare/3")),
         ("lease/revoke", json!({ "ID": 1 })),

@@ -3,8 +3,9 @@
 //!
 //! A request is exempt only as a whole. A transaction that also does other work is charged.
 
-use vaylix_engine::etcd::{Change, Operand, Range, Sort, Span, Step, Txn};
-use vaylix_engine::state::Reader;
+use vaylix_engine::etcd::{Change, Compare, Operand, Range, Sort, Span, Step, Txn};
+use vaylix_engine::op::Relation;
+use vaylix_engine::state::{Reader, lock_of};
 use vaylix_proto::Command;
 
 use super::holdings::Holding;
@@ -61,7 +62,7 @@ impl UserLimit {
             Work::Read(key) => check.reads_lock(key),
             Work::Range(range) => check.range(range),
             Work::Txn(txn) | Work::Change(Change::Txn(txn)) => {
-                check.txn(txn) && work.etcd_bytes() < BYTES_PER_REQUEST
+                (check.txn(txn) || check.repeats_contention(txn)) && work.etcd_bytes() < BYTES_PER_REQUEST
             }
             Work::TimeToLive { lease, with_keys } => match reader.lease(lease) {
                 Some(_) if with_keys => check.knows(Holding::SmallLease(lease)),
@@ -133,6 +134,32 @@ impl Check<'_> {
         (1..=PARTS_MAX).contains(&(txn.compares.len() + txn.success.len() + txn.failure.len()))
             && txn.compares.iter().all(|compare| compare.span.is_one() && self.reads_lock(&compare.span.key))
             && txn.success.iter().chain(&txn.failure).all(is_exempt)
+    }
+
+    /// After a reconnection, a contender repeats the transaction that has created its key. If that were refused,
+    /// it would get the lock without learning of it, and block those behind it.
+    fn repeats_contention(&self, txn: &Txn) -> bool {
+        let [Compare { span, relation: Relation::Equal, operand: Operand::Created(0) }] = &txn.compares[..]
+        else {
+            return false;
+        };
+        let Some(record) = self.reader.record(&span.key, 0) else { return false };
+        let Some(lease) = record.entry.lease().map(u64::from) else { return false };
+        let changes_no_value = |step: &Step| match step {
+            Step::Range(range) => self.range(range),
+            Step::Put(put) => {
+                put.key[..] == span.key[..]
+                    && put.lease == Some(lease)
+                    && put.value.as_ref().is_some_and(|value| value[..] == record.entry.value()[..])
+            }
+            Step::Delete { .. } | Step::Txn(_) => false,
+        };
+        let is_exempt = |steps: &[Step]| steps.len() <= PARTS_MAX && steps.iter().all(changes_no_value);
+        span.is_one()
+            && lock_of(&span.key, lease).is_some()
+            && self.reads_lock(&span.key)
+            && is_exempt(&txn.success)
+            && is_exempt(&txn.failure)
     }
 
     /// A contender reads its own key, the holder, or the contender before itself.

@@ -4,8 +4,8 @@
 //! current state cannot tell that read from any other. So each node scans the user's leases while the limit
 //! lasts, and remembers their keys.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -28,6 +28,9 @@ const ENDED_LEASE_GRACE: Duration = Duration::from_secs(60);
 /// Clients check a lock three times per TTL, and a scan takes place at least twice per TTL.
 const CHECKS_PER_SCAN: usize = 2;
 
+/// The broken locks that a node remembers, of all users.
+const BREAKS_MAX: usize = 1024;
+
 /// Only hashes are kept, because keys can be long.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
@@ -39,6 +42,19 @@ pub(super) enum Holding<'k> {
     Queue(&'k [u8]),
     /// A lease with few keys.
     SmallLease(u64),
+}
+
+/// The locks that this node has broken last, as hash and lease. A limit may begin before the holder's next check.
+#[derive(Default)]
+pub(super) struct Breaks(VecDeque<(u64, u64)>);
+
+impl Breaks {
+    pub(super) fn add(&mut self, key: &[u8], lease: u64) {
+        if self.0.len() == BREAKS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((HASHER.hash_one(Holding::Key(key)), lease));
+    }
 }
 
 /// What the leases of a user have in one state.
@@ -109,7 +125,11 @@ impl Holdings {
 /// Scans the leases of a user, off the threads that serve connections.
 pub(super) async fn scan(gateway: &Gateway, user: Text) -> Result<Scan, ErrorReply> {
     let root = gateway.root().await?;
-    gateway.long_reads.run(move || Scan::of(&root, &user)).await
+    let mut scan = gateway.long_reads.run(move || Scan::of(&root, &user)).await?;
+
+    let breaks = gateway.user_limits.breaks.lock();
+    scan.found.extend(breaks.0.iter().filter(|(_, lease)| scan.leases.binary_search(lease).is_ok()));
+    Ok(scan)
 }
 
 impl Scan {

@@ -28,7 +28,7 @@ use vaylix_proto::{ErrorReply, Text};
 
 use self::allowance::Allowance;
 pub use self::exemptions::Work;
-use self::holdings::Holdings;
+use self::holdings::{Breaks, Holdings};
 use crate::core::{Caller, ClientContext, Gateway, errors};
 
 /// The users that can be limited at the same time.
@@ -70,6 +70,7 @@ pub(crate) struct UserLimits {
     by_user: ArcSwap<BTreeMap<Text, Arc<UserLimit>>>,
     /// Held while `by_user` is replaced.
     change_lock: Mutex<()>,
+    breaks: Mutex<Breaks>,
 }
 
 impl UserLimits {
@@ -252,6 +253,11 @@ impl Gateway {
             by_user.insert(user.clone(), Arc::new(UserLimit::new(user, allowance, holdings)));
             Ok(())
         })
+    }
+
+    /// Exempts the holder's checks of a broken lock from a limit that begins later.
+    pub(crate) fn remember_broken_lock(&self, key: &[u8], lease: u64) {
+        self.user_limits.breaks.lock().add(key, lease);
     }
 
     /// Ends the limit of a user on this node. Returns whether there was one.
