@@ -364,3 +364,14 @@ def test_refused_writes_are_sent_again_while_later_ones_wait_for_a_number() -> N
         client.refuse(request, "SRV-012")
     client.pass_time(0.1)
     assert len(client.requests()) == OPEN_WRITES_MAX
+
+
+@pytest.mark.parametrize(("size", "pause"), [(1, 0.02), (200 * 1024, 0.2), (900 * 1024, 0.5)])
+def test_the_pause_after_a_refusal_grows_with_the_request(size: int, pause: float) -> None:
+    client = Caller()
+    _, request = client.sent(commands.set("k", bytes(size)))
+    client.refuse(request, "SRV-012")
+    client.pass_time(pause * 0.9)
+    assert not client.requests()
+    client.pass_time(pause * 0.2)
+    assert len(client.requests()) == 1

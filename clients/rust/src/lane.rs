@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -55,6 +56,16 @@ const ROUND_TRIPS_MIN: u32 = 3;
 
 /// The pause before a request is sent again on the same connection.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// A large request pauses for longer, because each retry transfers all of it.
+const RETRY_BYTES_PER_MS: usize = 1024;
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+fn pause_after_refusal(command: &Command) -> Duration {
+    let mut payload = BytesMut::new();
+    let bytes = command.encode_payload(&mut payload).map_or(0, |()| payload.len());
+    Duration::from_millis((bytes / RETRY_BYTES_PER_MS) as u64).clamp(PAUSE, PAUSE_MAX)
+}
 
 /// A command, and who waits for its answer.
 pub(crate) struct Request {
@@ -541,9 +552,9 @@ impl Lane {
             NextStep::Deliver
                 if code == Some(Code::RateLimitExceeded) || !pending.write.is_settled_by(&answer) =>
             {
-                let until = Instant::now() + PAUSE;
+                let until = Instant::now() + pause_after_refusal(&pending.command);
                 self.alarm.ring_at(until);
-                self.paused_until = Some(until);
+                self.paused_until = self.paused_until.max(Some(until));
             }
             NextStep::Deliver => return self.deliver(pending, answer),
         }

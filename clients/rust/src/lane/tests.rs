@@ -570,6 +570,15 @@ async fn refused_writes_are_sent_again_while_later_ones_wait_for_a_number() {
     within(tasks.join_all()).await;
 }
 
+#[test]
+fn the_pause_after_a_refusal_grows_with_the_request() {
+    let pause_ms = |kib: usize| {
+        let keys = (0..kib).map(|_| "k".repeat(1022).into()).collect();
+        pause_after_refusal(&Command::Del { keys }).as_millis()
+    };
+    assert_eq!([1, 200, 900].map(pause_ms), [20, 200, 500]);
+}
+
 #[tokio::test]
 async fn all_who_wait_for_a_refused_login_share_each_retry() {
     let logins = Arc::new(AtomicUsize::new(0));
