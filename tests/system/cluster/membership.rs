@@ -209,13 +209,12 @@ fn a_new_node_has_no_vote_before_it_has_caught_up() {
         // Two of three are a majority; of four they would be none.
         cluster.set("k", b"w");
         assert_eq!(until("it is a member", votes), ["false", "3", "2"]);
-        // Other changes do not wait for it.
-        assert_eq!(cluster.nodes[cluster.leader()].call(&remove(&cluster.nodes[gone].name)), Ok(Reply::Ok));
-        assert_eq!(until("it is a member", votes), ["false", "2", "2"]);
+        let another = cluster.nodes[cluster.leader()].call(&remove(&cluster.nodes[gone].name)).unwrap_err();
+        assert!(another.message.contains("another membership change"), "{another}");
         stall.end().unwrap();
         joined.join().unwrap();
     });
-    assert_eq!(until("it is a member", votes), ["true", "3", "2"]);
+    assert_eq!(until("it is a member", votes), ["true", "4", "3"]);
     cluster.nodes[new].expect("k", b"w");
 }
 

@@ -3,7 +3,8 @@
 //! - Before it writes anything, the leader asks a new member at its address for its identity; both sides prove that
 //!   they know the cluster secret. The node joins as a learner and becomes a voter when it has caught up (Raft thesis
 //!   §4.2.1), so no commit has to wait for it to catch up. Learners catch up without the membership lock, several at
-//!   once, and get their votes in turn. A learner that is removed or replaced meanwhile gets none.
+//!   once, and get their votes in turn. A learner that is removed or replaced meanwhile gets none. No voter is
+//!   removed meanwhile, because the learner may be its successor.
 //! - A voter is removed only if a majority of the remaining voters can write to disk now.
 //! - A leader that is to be removed transfers its leadership first, and asks the new leader to remove it.
 //! - Voters change in two entries (joint consensus, Raft thesis §4.3). Between them, decisions need majorities of both
@@ -59,6 +60,8 @@ pub(crate) struct Membership {
     origin: Option<Origin>,
     /// Allows one membership change at a time.
     lock: tokio::sync::Mutex<()>,
+    /// Read-locked by each change that waits for a learner to catch up.
+    catching_up: tokio::sync::RwLock<()>,
     /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
     has_founding_file: AtomicBool,
@@ -90,6 +93,7 @@ impl Membership {
             election,
             origin,
             lock: tokio::sync::Mutex::default(),
+            catching_up: tokio::sync::RwLock::default(),
             survivor: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
             is_joining,
@@ -222,14 +226,25 @@ impl Membership {
         self.commit_membership(ChangeMembers::ReplaceAllVoters(wanted.clone()), false).await
     }
 
-    /// Locks the membership for one change, after finishing an interrupted one.
+    /// Locks the membership for one change, after finishing an interrupted one. Fails while a learner catches up.
     pub(crate) async fn lock_membership(&self) -> ClusterResult<MutexGuard<'_, ()>> {
+        let guard = self.lock_beside_learners().await?;
+        self.ensure_no_catch_up()?;
+        Ok(guard)
+    }
+
+    fn ensure_no_catch_up(&self) -> ClusterResult {
+        self.catching_up.try_write().map(drop).map_err(|_| ClusterError::ChangeInProgress)
+    }
+
+    /// Locks the membership for a change that need not wait for learners, after finishing an interrupted one.
+    async fn lock_beside_learners(&self) -> ClusterResult<MutexGuard<'_, ()>> {
         let guard = self.lock.try_lock().map_err(|_| ClusterError::ChangeInProgress)?;
         self.finish_joint_config().await?;
         Ok(guard)
     }
 
-    /// The same, but waits for a change in progress, because several nodes may be joining.
+    /// Locks the membership for a node that joins. Waits for a change in progress, because several may be joining.
     async fn wait_for_lock(&self) -> ClusterResult<MutexGuard<'_, ()>> {
         let guard = timeout(CATCH_UP_TIME_MAX, self.lock.lock()).await;
         let guard = guard.map_err(|_elapsed| ClusterError::ChangeInProgress)?;
@@ -250,6 +265,7 @@ impl Membership {
         let _guard = if self.peers.member(node).is_some_and(|listed| listed.voter) {
             guard
         } else {
+            let _catching_up = self.catching_up.read().await;
             drop(guard);
             self.lock_when_caught_up(node, name).await?
         };
@@ -371,11 +387,12 @@ impl Membership {
             return Err(ClusterError::RemovesItself);
         }
         self.local.leadership()?;
-        let _guard = self.lock_membership().await?;
+        let _guard = self.lock_beside_learners().await?;
         // The test write changes the version of the membership, so the caller could not repeat this at another leader.
         let _before_transfer = self.local.state.begin_membership_change().await;
         let Some(listed) = self.peers.member(node) else { return Ok(()) };
         let change = if listed.voter {
+            self.ensure_no_catch_up()?;
             self.ensure_quorum_without(&[node]).await?;
             ChangeMembers::ReplaceAllVoters(self.peers.voters_without(&[node]))
         } else {

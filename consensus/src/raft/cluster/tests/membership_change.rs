@@ -95,7 +95,7 @@ async fn a_replacement_that_loses_its_disk_again_leaves_one_member_of_its_name()
 }
 
 #[tokio::test]
-async fn a_learner_that_is_behind_delays_no_other_change_and_gets_no_vote_after_its_removal() {
+async fn a_learner_that_is_behind_delays_no_other_join_and_gets_no_vote_after_its_removal() {
     let trio = Trio::start([CALM; 3]).await;
     let leader = trio.node(0);
     for name in ["n1", "n2"] {
@@ -115,6 +115,8 @@ async fn a_learner_that_is_behind_delays_no_other_change_and_gets_no_vote_after_
         until("n1 is a learner", || is_voter("n1")).await;
         leader.join("n2", "2").await.unwrap();
         assert_eq!([is_voter("n1"), is_voter("n2")], [Some(false), Some(true)]);
+        let refusal = leader.remove("n2").await.unwrap_err().to_string();
+        assert!(refusal.contains("another membership change"), "{refusal}");
     };
     tokio::select! {
         ended = &mut slow => panic!("n1 has got no entry: {ended:?}"),
