@@ -128,7 +128,7 @@ function limitCell({ limits }, nodeNames) {
 function subjectCell({ kind, name = "" }) {
   const remark = (text) => h("span", { class: "muted" }, ` (${text})`);
   if (kind === "SUBJECT_KIND_NONE") return "–";
-  if (kind === "SUBJECT_KIND_FOLDER") return [mono(`${name}*`), remark("many keys")];
+  if (kind === "SUBJECT_KIND_FOLDER") return [mono(`${name}*`), remark("other keys in this folder")];
   if (kind === "SUBJECT_KIND_HIDDEN") return [mono(`${name}*`), remark("no permission to read")];
   return [mono(name), kind === "SUBJECT_KIND_FLAG_SET" && remark("flag set")];
 }

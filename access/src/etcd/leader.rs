@@ -34,6 +34,7 @@ pub(crate) async fn lead(caller: &mut Caller, call: &LeaderCall) -> Outcome {
         operation.gives_back = Box::pin(gives_back(caller, txn)).await?;
     }
     let mut context = caller.authorize_operation(&operation).await?;
+    context.sample_as(call.sampled_operation());
     context.name_subject(|| Subject::of(call.first_keys()));
     let outcome = match *call {
         LeaderCall::Change(ref change) => {
@@ -228,6 +229,14 @@ impl LeaderCall {
             Self::Change(Change::Revoke { .. }) => OperationKind::EtcdRevoke,
             Self::Renew(_) => OperationKind::EtcdRenew,
             Self::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
+        }
+    }
+
+    /// Its operation in samples. A client that retries a compare must not look like one that rewrites a key.
+    pub(super) fn sampled_operation(&self) -> &'static str {
+        match self {
+            Self::Change(Change::Txn(txn)) if !txn.compares.is_empty() => "ETCD_COMPARE_WRITE",
+            _ => self.kind().name(),
         }
     }
 

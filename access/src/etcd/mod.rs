@@ -244,7 +244,7 @@ impl Etcd {
             }
             let may_wait = || Instant::now() < deadline && !self.gateway.node.is_stalled();
             let kind = call.kind();
-            caller.client.note_size(kind.name(), call.first_keys(), call.value_bytes());
+            caller.client.note_size(call.sampled_operation(), call.first_keys(), call.value_bytes());
             // It spans all attempts to forward, so that the latency includes the wait for a leader.
             let mut relay = None;
             loop {
@@ -255,11 +255,9 @@ impl Etcd {
                     leader::lead(caller, call).await
                 } else {
                     relay.get_or_insert_with(|| {
-                        caller.relay(
-                            Text::from_static(kind.name()),
-                            RequestClass::of(&kind.rules()),
-                            call.first_keys(),
-                        )
+                        let name = Text::from_static(kind.name());
+                        let relay = caller.relay(name, RequestClass::of(&kind.rules()), call.first_keys());
+                        relay.sample_as(call.sampled_operation())
                     });
                     self.forward_call(caller, call).await
                 };

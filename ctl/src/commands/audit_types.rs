@@ -79,7 +79,10 @@ pub(super) const TYPES: &[(&str, &str)] = &[
     ("restore", "A user restored a backup."),
     ("secret_reveal", "A user revealed secret values."),
     ("session_end", "An operator terminated sessions."),
-    ("slow_command", "A request took at least `--slow-command-threshold-ms`."),
+    (
+        "slow_command",
+        "A request took at least `--slow-command-threshold-ms`. The node that the client uses writes this event, even for a forwarded request.",
+    ),
     ("state_diverged", "The node's state diverged from the state that a quorum of nodes agrees on."),
     ("state_relearned", "The node replaced its state with a copy from the leader."),
     ("storage_damage", "The node found a damaged file."),

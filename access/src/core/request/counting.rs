@@ -96,6 +96,13 @@ impl ClientInfo {
 }
 
 impl RequestContext {
+    /// Gives the sample of the request, if it has one, another operation than its audit events have.
+    pub(crate) fn sample_as(&mut self, operation: &'static str) {
+        if let Some(sample) = self.0.as_mut().and_then(|entry| entry.sample.as_mut()) {
+            sample.operation = Text::from_static(operation);
+        }
+    }
+
     /// Tells the sample of the request, if it has one, what the request is about.
     #[inline]
     pub(crate) fn name_subject(&mut self, subject: impl FnOnce() -> Subject) {
@@ -164,6 +171,8 @@ pub struct Relay<'k> {
     totals: Option<Arc<UserTotals>>,
     id: RequestId,
     operation: Text,
+    /// The operation in its sample.
+    sampled_as: Text,
     class: RequestClass,
     keys: Option<Keys<'k>>,
     begun: Instant,
@@ -177,6 +186,7 @@ impl Caller {
             client: Arc::clone(&self.client.info),
             totals: (!self.client.is_remote).then(|| Arc::clone(&self.client.totals)),
             id: self.request_id,
+            sampled_as: operation.clone(),
             operation,
             class,
             keys,
@@ -187,6 +197,12 @@ impl Caller {
 }
 
 impl Relay<'_> {
+    /// Like [`RequestContext::sample_as`].
+    pub(crate) fn sample_as(mut self, operation: &'static str) -> Self {
+        self.sampled_as = Text::from_static(operation);
+        self
+    }
+
     /// Ends the request. It `is_done` unless it was refused or has failed.
     pub fn finish(mut self, is_done: bool) {
         self.is_done = is_done;
@@ -209,7 +225,7 @@ impl Drop for Relay<'_> {
             self.client.record_slow(self.id, &self.operation, status, latency, threshold);
         }
         if let Some(weight) = totals.count_request(self.class) {
-            let sample = self.client.sample(totals, self.operation.clone(), weight);
+            let sample = self.client.sample(totals, self.sampled_as.clone(), weight);
             recorder.activity.add(Sample { subject: Subject::of(self.keys), ..sample });
         }
         if !self.is_done {

@@ -84,7 +84,7 @@ fn subject_row(SubjectLoad { subject, nodes }: &SubjectLoad) -> Vec<String> {
     let name = escaped(&subject.name);
     let key = match subject.kind() {
         SubjectKind::Key | SubjectKind::Range | SubjectKind::Unspecified => name,
-        SubjectKind::Folder => format!("{name}* (many keys)"),
+        SubjectKind::Folder => format!("(other keys under {name}*)"),
         SubjectKind::FlagSet => format!("{name} (flag set)"),
         SubjectKind::Hidden => format!("{name}* (no permission to read)"),
         SubjectKind::None => "-".to_owned(),
