@@ -11,6 +11,8 @@ const REFRESH_MS = 2000;
 const WINDOW_MS = 10_000;
 /** When users and keys are ranked, this much traffic counts as one more request. */
 const BYTES_PER_REQUEST = 16_384;
+/** A user without requests is listed from this many busy microseconds per second, which is shown as 1%. */
+const BUSY_US_MIN = 10_000;
 /** Users with a limit are shown even beyond this number. */
 const USERS_SHOWN_MAX = 20;
 const SAMPLES_SHOWN_MAX = 10;
@@ -88,7 +90,8 @@ function userRows(histories) {
     if (readings.length > 1) addRates(rowOf, readings[0], latest);
     for (const [user, { limit }] of byUser(latest)) if (limit) rowOf(user).limits.set(latest.nodeName, limit);
   }
-  const active = [...rows.values()].filter((row) => volume(row) > 0 || row.busyUs > 0 || row.limits.size > 0);
+  const isActive = (row) => volume(row) > 0 || row.busyUs >= BUSY_US_MIN || row.limits.size > 0;
+  const active = [...rows.values()].filter(isActive);
   return ranked(active);
 }
 

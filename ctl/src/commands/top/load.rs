@@ -11,6 +11,9 @@ const WINDOW_MS: u64 = 10_000;
 /// When users and keys are ranked, this much traffic counts as one more request.
 const BYTES_PER_REQUEST: f64 = 16_384.0;
 
+/// A user without requests is listed from this share of a thread. Less would be shown as a row of zeros.
+const BUSY_THREADS_MIN: f64 = 0.01;
+
 /// The load of the members that have answered. All lists begin with the busiest.
 #[derive(Default, Serialize)]
 pub(super) struct Load {
@@ -79,7 +82,9 @@ impl LoadHistory {
         add_limits(&mut users, members);
 
         let mut users: Vec<_> = users.into_values().collect();
-        users.retain(|user| user.volume() > 0.0 || user.busy_threads > 0.0 || user.limit.is_some());
+        users.retain(|user| {
+            user.volume() > 0.0 || user.busy_threads >= BUSY_THREADS_MIN || user.limit.is_some()
+        });
         rank(&mut users);
         Load { users, subjects: merge_subjects(members), addresses: merge_addresses(members) }
     }
@@ -249,6 +254,18 @@ mod tests {
             "it has restarted"
         );
         assert_eq!(reads(&mut history, vec![reading("n1", 2, &[("new", 20, 57)])]), ["new 7"]);
+    }
+
+    #[test]
+    fn a_user_without_requests_is_listed_only_with_visible_thread_time() {
+        let is_listed = |busy_us| {
+            let mut history = LoadHistory::default();
+            history.add(&[reading("n1", 1, &[("anonymous", 1, 0)])]);
+            let mut later = reading("n1", 2, &[("anonymous", 1, 0)]);
+            later.users[0].busy_us = busy_us;
+            !history.add(&[later]).users.is_empty()
+        };
+        assert_eq!([300, 30_000].map(is_listed), [false, true]);
     }
 
     #[test]

@@ -128,6 +128,7 @@ fn check_floods(floods: &[Flood], choose: fn(&Cluster) -> usize) {
                 column(&users, flood.rate).iter().map(|rate| rate.parse().unwrap()).collect();
             assert!(rates[1..].iter().all(|rate| *rate < rates[0]), "{}", flood.rate);
             assert_eq!(column(&keys, "KEY")[0], flood.key);
+            assert_eq!(column(&keys, "OPERATION")[0] == "ETCD_COMPARE_WRITE", flood.user == "jobs");
         }
     });
 }
