@@ -61,13 +61,13 @@ fn sent_for(cluster: &Cluster, values: &[Bytes]) -> u64 {
 
 #[test]
 fn repetitive_values_are_compressed_between_nodes() {
-    // Nearby nodes compress only whole chunks of 1 MiB, which four values fill.
-    let cluster = start_with(&["--max-request-payload-bytes", "2097152"]);
-    let length = 2 * 4 * VALUE_BYTES_MAX as u64;
-    let noise: Vec<_> = (0..4).map(|at| noise(VALUE_BYTES_MAX, at)).collect();
+    // Nearby nodes compress only messages above 2 MiB, which eight values and their keys exceed.
+    let cluster = start_with(&["--max-request-payload-bytes", "4194304"]);
+    let length = 2 * 8 * VALUE_BYTES_MAX as u64;
+    let noise: Vec<_> = (0..8).map(|at| noise(VALUE_BYTES_MAX, at)).collect();
     let sent = sent_for(&cluster, &noise);
     assert!(sent > length, "{sent} bytes were sent of {length} to two nodes");
-    let sent = sent_for(&cluster, &vec![vec![b'v'; VALUE_BYTES_MAX].into(); 4]);
+    let sent = sent_for(&cluster, &vec![vec![b'v'; VALUE_BYTES_MAX].into(); 8]);
     assert!(sent < length / 4, "{sent} bytes were sent of {length} that say next to nothing");
 }
 
