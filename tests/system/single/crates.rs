@@ -134,7 +134,7 @@ fn only_the_layers_above_a_crate_depend_on_it() {
         ("archive", &["access", "server"]),
         ("consensus", &["access", "archive", "server"]),
         ("engine", &["access", "access/audit", "access/policy", "archive", "consensus", "server"]),
-        ("openraft", &["consensus"]),
+        ("openraft", &["consensus", "tests/features"]),
     ] {
         let users = crates.iter().filter(|(_, uses)| uses.contains(used));
         let users: Vec<_> = users.map(|(folder, _)| folder.as_str()).collect();
