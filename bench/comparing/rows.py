@@ -76,6 +76,9 @@ OPERATIONS = {
     "stop-leader": "stop and start the leader",
     "restore": "restore into three new nodes",
 }
+# The same steps, once, with this many times the data.
+LARGE_FACTOR = 10
+LARGE_OPERATIONS = {f"large-{step}": step for step in OPERATIONS}
 # The step of bench/scale, its title, and the data size as a multiple of that of the operations.
 RECOVERIES = {
     "recover-small": ("recover", "recover from one node", 1),

@@ -109,6 +109,18 @@ def operations(options: Options, names: list[str]) -> Iterator[Row]:
             yield Row(name, medians(ours), medians(theirs))
 
 
+def large_operations(options: Options, names: list[str]) -> Iterator[Row]:
+    steps = [rows.LARGE_OPERATIONS[name] for name in names]
+    megabytes = rows.LARGE_FACTOR * options.megabytes
+    theirs, ours = (
+        {report["step"]: report for report in scale(options, side, megabytes, steps)}
+        for side in ("peer", "vaylix")
+    )
+    for name, step in zip(names, steps, strict=True):
+        if step in ours and step in theirs:
+            yield Row(name, ours[step], theirs[step])
+
+
 def recoveries(options: Options, names: list[str]) -> Iterator[Row]:
     for name in names:
         step, _, factor = rows.RECOVERIES[name]
@@ -146,6 +158,7 @@ RUNS: list[tuple[Collection[str], Callable[[Options, list[str]], Iterator[Row]]]
     ([rows.FLAGS_JWT], flags_jwt),
     ([rows.FOOTPRINT], footprint),
     (rows.OPERATIONS, operations),
+    (rows.LARGE_OPERATIONS, large_operations),
     (rows.RECOVERIES, recoveries),
     (rows.FAILOVERS, failovers),
     (rows.GRAY_FAILURES, gray_failures),

@@ -97,7 +97,13 @@ def gray_failures(known: Rows) -> Iterator[str]:
 def operations(known: Rows, megabytes: int) -> Iterator[str]:
     columns = {"seconds": "Seconds", "peak_mib": "Peak MiB"}
     columns |= {"p99_ms": "Write p99, ms", "longest_ms": "Longest, ms"}
-    return compared(known, rows.OPERATIONS, columns, f"{megabytes:,} MB")
+    yield from head(
+        f"{megabytes:,} MB", "Speed", *columns.values(), f"Speed at {rows.LARGE_FACTOR * megabytes:,} MB"
+    )
+    for large_name, name in rows.LARGE_OPERATIONS.items():
+        row = known.get(name)
+        figures = (both(row, figure) for figure in columns)
+        yield line(rows.OPERATIONS[name], speed(row), *figures, speed(known.get(large_name)))
 
 
 def recoveries(known: Rows, megabytes: int) -> Iterator[str]:
