@@ -205,6 +205,14 @@ impl Membership {
         self.peers.table().since_last_response(node).is_some_and(|elapsed| elapsed >= self.local.silence.down)
     }
 
+    /// Whether a member has stopped responding at `address`. If another node then responds there, this leader cannot
+    /// reach the member again, and need not wait until it counts as silent.
+    fn has_left(&self, node: u64, address: &str) -> bool {
+        let is_at_address = self.peers.member(node).is_some_and(|listed| listed.member.addr == address);
+        let silence = self.peers.table().since_last_response(node);
+        is_at_address && silence.is_some_and(|elapsed| elapsed >= self.local.silence.unresponsive)
+    }
+
     /// Checks that none of these ids of the member `name` still responds.
     pub(crate) fn ensure_silent(&self, name: &str, ids: &[u64]) -> ClusterResult {
         if ids.iter().all(|node| self.is_silent(*node)) {
@@ -446,7 +454,8 @@ impl Membership {
         if has_fault!(self.local.state, NamesakeKept) {
             former.truncate(1);
         }
-        self.ensure_silent(&member.name, &former)?;
+        let others: Vec<_> = former.iter().copied().filter(|id| !self.has_left(*id, &member.addr)).collect();
+        self.ensure_silent(&member.name, &others)?;
         // Only a node that can be reached at its address becomes a member.
         let found = self.query_node_info(&member.addr).await?;
         if found.node != node || found.name != member.name {
