@@ -38,12 +38,10 @@ async fn an_empty_node_does_not_replace_a_member_that_responds() {
     let trio = Trio::start([CALM; 3]).await;
     let leader = trio.rpc_handler(0).0;
     let members = leader.peers.members();
-    let outcome = loop {
-        match leader.membership.replace(7, Member::new("n2", "elsewhere")).await {
-            Err(ClusterError::ChangeInProgress) => tokio::task::yield_now().await,
-            outcome => break outcome,
-        }
-    };
-    assert_eq!(outcome, Err(ClusterError::StillReachable("n2".into())));
-    assert_eq!(leader.peers.members(), members);
+    // The second address is the member's own.
+    for address in ["elsewhere", "2"] {
+        let outcome = leader.membership.replace(7, Member::new("n2", address)).await;
+        assert_eq!(outcome, Err(ClusterError::StillReachable("n2".into())));
+        assert_eq!(leader.peers.members(), members);
+    }
 }
