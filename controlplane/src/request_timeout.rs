@@ -18,7 +18,8 @@ pub(crate) async fn unless_stalled<T>(
 ) -> Option<T> {
     let begun = Instant::now();
     let mut answer = pin!(answer);
-    let (mut seen, mut seen_since) = (progress(), begun);
+    let mut seen = progress();
+    let mut seen_since = begun;
     loop {
         let requested_left = requested.unwrap_or(Duration::MAX).saturating_sub(begun.elapsed());
         let left = stall_max.saturating_sub(seen_since.elapsed()).min(requested_left);

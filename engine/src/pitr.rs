@@ -162,7 +162,8 @@ pub fn rebuild(
             for record in &records {
                 let at = Sequence::new(record.id.index).expect("records are numbered from 1");
                 match content.batch(record).map_err(|error| error.in_file(&dir.wal()))? {
-                    // Records without operations have the time of one node's clock, which may differ from that of the batches.
+                    // Records without operations have the time of one node's clock, which may differ from
+                    // that of the batches.
                     Some(_) if matches!(target, RecoveryTarget::TimestampMs(wanted) if record.time_ms > wanted) =>
                     {
                         later = Some(record.time_ms);

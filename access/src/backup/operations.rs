@@ -240,7 +240,8 @@ impl Backups {
             let remove = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
                 check_replacement(dir, path, is_admin, should_continue)?;
                 let removed = dir.remove(path)?;
-                // A restore does not wait for the space of its upload. Whoever deletes a backup may need that space.
+                // A restore does not wait until the file system has freed its upload. An operator who
+                // deletes a backup does wait, because the next command may need that space.
                 if is_temporary(path)
                     && let Err(error) = throttle::spawn_low("backup-remove", Box::new(|_| drop(removed)))
                 {

@@ -25,7 +25,8 @@ pub(super) fn check_chunks(
     thread::scope(|scope| {
         let (unhashed, received) = mpsc::sync_channel::<Bytes>(CHUNKS_WAITING_MAX);
         let hash = || {
-            let (mut checksum, mut measured) = (XxHash3_128::new(), Measured::new(()));
+            let mut checksum = XxHash3_128::new();
+            let mut measured = Measured::new(());
             for chunk in received {
                 checksum.write(&chunk);
                 measured.add(&chunk);

@@ -32,8 +32,8 @@ struct Stored {
     bytes: Range<u64>,
 }
 
-/// An entry in the file: the version (8 bytes), the deadline or `u64::MAX` (8), the length of the key (4), the key and the value.
-/// JSON would take a third more.
+/// An entry in the file: the version (8 bytes), the deadline or `u64::MAX` (8), the length of the key (4),
+/// the key and the value. JSON would take a third more.
 fn to_record(entry: &Entry<'_>) -> io::Result<Vec<u8>> {
     let key_len = u32::try_from(entry.key.len()).map_err(io::Error::other)?;
     let (version, deadline) =
