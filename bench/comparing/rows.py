@@ -87,6 +87,7 @@ RECOVERIES = {
 }
 
 ACCESS_FILES = {"access-25": 25, "access-250": 250}
+REPLICATED_PIPELINES = "set-16-64"
 FLAGS_JWT = "flags-jwt"
 FOOTPRINT = "footprint"
 

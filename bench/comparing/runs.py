@@ -58,11 +58,16 @@ def vtp2_cluster(options: Options, _: list[str]) -> Iterator[Row]:
     yield from measured(options, "compare-etcd", *request_flags(options, "distance"))
 
 
-def single_node(options: Options, names: list[str]) -> Iterator[Row]:
+def beside_redis(options: Options, names: list[str], nodes: int = 1) -> Iterator[Row]:
     flags = to_flags(redis=options.redis, bench=f"{options.programs}/vaylix-bench", scale=options.scale)
-    flags += to_flags(dir=options.dir, rounds=options.rounds)
+    flags += to_flags(dir=options.dir, rounds=options.rounds, nodes=nodes)
     for name in names:
         yield from measured(options, "compare", f"--only={name}", *flags)
+
+
+def replicated_pipelines(options: Options, names: list[str]) -> Iterator[Row]:
+    """Without the figures of Redis, which replicates nothing."""
+    return (row._replace(theirs={}) for row in beside_redis(options, names, nodes=3))
 
 
 def shared_client(options: Options, names: list[str]) -> Iterator[Row]:
@@ -150,7 +155,8 @@ def footprint(options: Options, _: list[str]) -> Iterator[Row]:
 RUNS: list[tuple[Collection[str], Callable[[Options, list[str]], Iterator[Row]]]] = [
     (rows.GO_CLIENT | rows.SECURE_ETCD_API, etcd_api),
     (rows.VTP2_CLUSTER, vtp2_cluster),
-    (rows.REDIS, single_node),
+    (rows.REDIS, beside_redis),
+    ([rows.REPLICATED_PIPELINES], replicated_pipelines),
     (rows.SHARED_CLIENT, shared_client),
     (rows.ACCESS_CHANGES, shared_client),
     (rows.FLEET, fleet),

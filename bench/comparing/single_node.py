@@ -1,4 +1,4 @@
-"""One node of Vaylix or Redis, with its generator and its own account of the work."""
+"""Vaylix or Redis at one node, with its generator and its own account of the work."""
 
 import itertools
 import json
@@ -32,6 +32,7 @@ class VaylixSide:
 
     def __init__(self, name: str, server: Vaylix, bench: str) -> None:
         self.name = name
+        self.nodes = server.nodes
         self.node = server.leader()
         # With a password, the hashing for each connection would count as processor time of the requests.
         created = request(self.node.http, "POST", "/v1/tokens", {"user": USER}, token=log_in(self.node))
@@ -67,6 +68,7 @@ class RedisSide:
     generator = "redis-benchmark"
 
     def __init__(self, server: Group) -> None:
+        self.nodes = server.nodes
         self.node = server.leader()
         program = Path(self.node.command[0])
         self._cli = [str(program.with_name("redis-cli")), "-p", str(self.node.port)]

@@ -122,7 +122,11 @@ def access_files(known: Rows) -> Iterator[str]:
 
 def others(known: Rows) -> Iterator[str]:
     footprint = known.get(rows.FOOTPRINT)
+    pipelines = known.get(rows.REPLICATED_PIPELINES)
     yield from head("Measurement", "Result")
+    rate = ours(pipelines, "requests_per_second")
+    yield line("Replicated VTP2 writes per second, from 16 connections with pipelines of 64", rate)
+    yield line("CPU time of one such write on all three nodes, µs", ours(pipelines, "server_us"))
     yield line("Resident bytes of a 16-byte key with a 64-byte value", ours(footprint, "key_bytes"))
     yield line("Size of the server's binary, MB", ours(footprint, "binary_mb"))
     share = ours(known.get(rows.FLAGS_JWT), "share")
