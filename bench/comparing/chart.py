@@ -8,15 +8,15 @@ from .rows import OPERATIONS, Row, rounded
 
 # The choice does not depend on the results, so a row that Vaylix loses stays in the chart.
 LABELS = {
-    "get-64-2ms": "Reads, 64 tasks, 2 ms apart *",
-    "put-64-2ms": "Writes, 64 tasks, 2 ms apart *",
-    "cluster-set": "Writes over VTP2",
+    "get-64-2ms": "Reads, Vaylix's client * †",
+    "put-64-2ms": "Writes, Vaylix's client * †",
+    "cluster-set": "Writes, Vaylix's protocol",
     "tls-put": "Writes, etcd API *",
     "tls-get": "Reads, etcd API *",
     "go-put-1000": "Writes, etcd's Go client",
     "go-get-1000": "Reads, etcd's Go client",
-    "go-watch-one": "Watches of one key",
-    "go-watch-many": "Watches of many keys",
+    "go-watch-one": "Watches of one key, Go client",
+    "go-watch-many": "Watches of many keys, Go client",
     "backup": "Save a backup",
     "kill-follower": "Restart a killed follower",
     "replace": "Replace a follower",
@@ -24,7 +24,7 @@ LABELS = {
 }
 # In pixels.
 WIDTH = 800
-HEADER = 92
+HEADER = 112
 ROW_HEIGHT = 28
 BAR_START = 250
 BAR_LENGTH_MAX = 320
@@ -69,12 +69,14 @@ def chart(measured: Mapping[str, Row], etcd: str) -> str:
     height = HEADER + len(rows) * ROW_HEIGHT + 10
     title = f"Speed as a multiple of {etcd}, on three nodes. Longer is faster."
     machine = f"Servers and clients share one machine with {len(os.sched_getaffinity(0))} cores."
+    distance = "† 64 tasks share one client, with a 2 ms round trip to the leader and between the nodes."
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" viewBox="0 0 {WIDTH} {height}" role="img">',
         f"<title>{escape(title)}</title><style>{STYLE}</style>",
         f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="6" class="page"/>',
         text(20, 30, "bold", title),
         text(20, 50, "note", f"{machine} * With a login and TLS on both sides."),
+        text(20, 70, "note", distance),
         text(etcd_x - 14, HEADER - 14, "note", "etcd"),
         text(OURS_END, HEADER - 14, "end bold", "Vaylix"),
         text(THEIRS_END, HEADER - 14, "end note", "etcd"),
