@@ -69,7 +69,7 @@ class Shop:
         self.post("/v1/prefixes", prefix="flags/shop/", flags="shop")
         self._apply_sample("flags.yaml", "--prefix", "flags/shop/", "--format", "flagd")
         self.post(
-            "/v1/flags/rollout", "oncall", name="new-search", percent=30, message="No new errors at 20 %"
+            "/v1/flags/rollout", "oncall", name="new-search", percent=30, message="No new errors at 20%"
         )
 
     def add_single_sign_on(self, url: str, ca_pem: str, key: SigningKey) -> None:
