@@ -430,7 +430,10 @@ impl Snapshots {
         };
         // First, because openraft may be waiting for the space that this frees.
         let needed_after = self.retain(retention).await;
-        let for_transfers = self.log_for_transfers(last).filter(|_| pitr_history == PitrHistory::Kept);
+        let for_transfers = match pitr_history {
+            PitrHistory::Kept => self.log_for_transfers(last),
+            PitrHistory::Dropped => None,
+        };
         // openraft accepts no view that is older than the last snapshot that it knows, so no transfer could resume.
         if for_transfers.is_some_and(|needed| needed.is_view_needed) {
             return Ok(());

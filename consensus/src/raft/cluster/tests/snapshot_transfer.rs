@@ -7,7 +7,7 @@ use std::thread;
 use vaylix_engine::op::{Batch, Op};
 use vaylix_proto::Reply;
 
-use super::trio::{CALM, ENDLESS, Trio, set, until};
+use super::trio::{CALM, Trio, set, until};
 use crate::fault_injection::Fault;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::raft::EntryBody;
@@ -146,7 +146,7 @@ async fn append_uncommitted(trio: &Trio, leader: usize, count: u64) -> u64 {
 
 #[tokio::test]
 async fn a_crash_between_storing_a_snapshot_and_deleting_a_conflicting_log_is_survived() {
-    let mut trio = Trio::start([ENDLESS; 3]).await;
+    let mut trio = Trio::start([CALM; 3]).await;
     trio.await_applied(0).await;
     trio.cut_off(0);
     let conflicts_up_to = append_uncommitted(&trio, 0, 20).await;

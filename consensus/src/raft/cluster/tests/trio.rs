@@ -173,7 +173,7 @@ impl Trio {
     /// the runtime for the log.
     pub(super) async fn stop(mut self) {
         for node in std::mem::take(&mut self.nodes).into_iter().flatten() {
-            node.shutdown().await.unwrap();
+            timeout(PATIENCE, node.shutdown()).await.expect("the node stops").unwrap();
         }
     }
 
@@ -539,7 +539,14 @@ impl TestNetwork {
         let refused = |error: vaylix_proto::ErrorReply| Unreachable::from(error);
         callee.check_peer(&caller.identity(), peer.node).map_err(refused)?;
         caller.verify_peer(&callee.identity(), peer.node).map_err(refused)?;
-        let answer = callee.answer(&caller.identity(), call, body).await.map_err(refused)?;
+        let answering = async move { callee.answer(&caller.identity(), call, body).await };
+        let answer = if call == PeerCall::Snapshot {
+            // A leader stops polling a paused transfer. A real receiver goes on, and releases its lock.
+            tokio::spawn(answering).await.map_err(Unreachable::new)?
+        } else {
+            answering.await
+        };
+        let answer = answer.map_err(refused)?;
         if call == PeerCall::Vote {
             self.pre_votes[own].fetch_add(1, Ordering::Relaxed);
         }
