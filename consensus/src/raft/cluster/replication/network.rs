@@ -5,6 +5,7 @@
 //! failure or a conflict it gives up those messages and sends what openraft asks for.
 
 mod append_state;
+mod backoff;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{self, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
@@ -32,6 +33,7 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
+use self::backoff::Backoff;
 use self::transfer::Transfer;
 use super::AppendRequest;
 use super::commit_notifier::{CommitNotifier, PeerCommitIndex};
@@ -45,10 +47,6 @@ use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::peers::{PeerTable, RaftResponse, VoteRpc, encode};
 use crate::raft::{Member, TypeConfig, codec};
 use crate::transport::{Peer, PeerCall, PeerTransport};
-
-/// The backoff for an unreachable peer doubles from `BACKOFF_MIN` to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
 /// The speed of the slowest supported link. The timeout of a message grows by its transfer time at this
 /// speed.
@@ -83,7 +81,9 @@ pub(crate) struct PeerReplicator {
     applied_state: Arc<AppliedState>,
     votes: Arc<VoteResponses>,
     commit_index: Arc<PeerCommitIndex>,
+    table: Arc<PeerTable>,
     append_state: Mutex<AppendState>,
+    backoff: Backoff,
     /// The highest commit index in a request of openraft.
     requested_commit: AtomicU64,
     /// Held while entries are sent for openraft. After a membership change openraft starts its replication again before
@@ -121,7 +121,9 @@ impl PeerReplicators {
                 applied_state: self.applied_state.clone(),
                 votes: self.votes.clone(),
                 commit_index: self.commit_notifier.of(node),
+                table: self.table.clone(),
                 append_state: Mutex::default(),
+                backoff: Backoff::default(),
                 requested_commit: AtomicU64::new(0),
                 delivery_lock: tokio::sync::Mutex::default(),
                 transfer: tokio::sync::Mutex::default(),
@@ -205,6 +207,34 @@ impl PeerReplicator {
         } else {
             self.appends.failed.fetch_add(1, Ordering::Relaxed);
             span.record("otel.status_code", "ERROR");
+        }
+        answer
+    }
+
+    async fn back_off(&self) {
+        let node = self.peer.node.map_or(0, NodeId::get);
+        self.backoff.pause(|within| self.table.responds(node, within)).await;
+    }
+
+    /// Carries out a request of openraft, and checks the peer's answer.
+    async fn replicate(self: &Arc<Self>, request: AppendRequest, time_max: Duration) -> AppendAnswer {
+        if request.entries.iter().any(codec::lacks_content) {
+            return Err(unreachable("the entries for this peer are damaged on this node").into());
+        }
+        let (vote, previous) = (request.vote, request.prev_log_id);
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let committed = request.leader_commit;
+        let answer = self.deliver(request, time_max).await;
+        match answer {
+            Ok(AppendEntriesResponse::Success) => self.record_appended(last, committed),
+            Ok(AppendEntriesResponse::PartialSuccess(last)) => self.record_appended(last, committed),
+            _ => {}
+        }
+        let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));
+        if is_conflict && self.append_state.lock().has_log_regressed(vote, previous) {
+            let lost = io::Error::other("the peer has lost entries: its data directory is an old copy");
+            tracing::error!(peer = %self.peer.address, code = %Code::InvalidArguments, "{lost}");
+            return Err(Unreachable::new(&lost).into());
         }
         answer
     }
@@ -346,23 +376,11 @@ impl RaftNetwork<TypeConfig> for Arc<PeerReplicator> {
         request: AppendRequest,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        if request.entries.iter().any(codec::lacks_content) {
-            return Err(unreachable("the entries for this peer are damaged on this node").into());
-        }
-        let (vote, previous) = (request.vote, request.prev_log_id);
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let committed = request.leader_commit;
-        let answer = self.deliver(request, option.hard_ttl()).await;
-        match answer {
-            Ok(AppendEntriesResponse::Success) => self.record_appended(last, committed),
-            Ok(AppendEntriesResponse::PartialSuccess(last)) => self.record_appended(last, committed),
-            _ => {}
-        }
-        let is_conflict = matches!(answer, Ok(AppendEntriesResponse::Conflict));
-        if is_conflict && self.append_state.lock().has_log_regressed(vote, previous) {
-            let lost = io::Error::other("the peer has lost entries: its data directory is an old copy");
-            tracing::error!(peer = %self.peer.address, code = %Code::InvalidArguments, "{lost}");
-            return Err(Unreachable::new(&lost).into());
+        let answer = self.replicate(request, option.hard_ttl()).await;
+        match &answer {
+            Ok(_) => self.backoff.reset(),
+            Err(RPCError::Unreachable(_)) => self.back_off().await,
+            Err(_) => {}
         }
         answer
     }
@@ -392,20 +410,24 @@ impl RaftNetwork<TypeConfig> for Arc<PeerReplicator> {
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let refuse = || Err(unreachable("this node is quarantined: its snapshot is not sent").into());
-        if self.applied_state.quarantine.is_imposed() {
-            return refuse();
-        }
         let mut quarantine = self.applied_state.quarantine.watch();
-        tokio::select! {
-            sent = self.transfer(vote, snapshot) => sent,
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            _ = quarantine.wait_for(Option::is_some) => refuse(),
+        let sent = if self.applied_state.quarantine.is_imposed() {
+            refuse()
+        } else {
+            tokio::select! {
+                sent = self.transfer(vote, snapshot) => sent,
+                closed = cancel => Err(StreamingError::Closed(closed)),
+                _ = quarantine.wait_for(Option::is_some) => refuse(),
+            }
+        };
+        if matches!(sent, Err(StreamingError::Unreachable(_))) {
+            self.back_off().await;
         }
+        sent
     }
 
-    fn backoff(&self) -> Backoff {
-        let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
-        Backoff::new(pauses)
+    fn backoff(&self) -> network::Backoff {
+        network::Backoff::new(std::iter::repeat(backoff::PAUSE_MIN))
     }
 }
 
