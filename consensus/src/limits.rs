@@ -71,6 +71,9 @@ const _: () = assert!(
 /// Bytes of an entry that is applied on an asynchronous task; larger ones go to a thread of their own.
 pub const APPLY_INLINE_BYTES_MAX: usize = 512 * 1024;
 
+/// Bytes of a backlog that are applied before other tasks get the thread. One of them receives the next entries.
+pub const APPLY_YIELD_BYTES: usize = 64 * 1024;
+
 /// Operations of an entry that is applied on an asynchronous task. More take longer than the hand-over to
 /// another thread, and sessions read their next requests meanwhile.
 pub const APPLY_INLINE_OPS_MAX: usize = 128;

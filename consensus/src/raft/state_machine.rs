@@ -19,6 +19,7 @@ use super::codec::{self, Entry};
 use super::log_store::LogStore;
 use super::{Applied, Image, Member, TypeConfig, storage_error};
 use crate::host;
+use crate::limits::APPLY_YIELD_BYTES;
 
 /// The log of a restore leaves the page cache this many entries after it was applied. By then, the other nodes
 /// usually have it.
@@ -101,7 +102,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Only the entries in the worker's window have callers who wait. The other answers are freed at once:
         // a follower that catches up, or a start, applies many entries in one call.
         let mut applied = Vec::new();
+        let mut bytes_since_yield = 0;
         for entry in entries {
+            if bytes_since_yield > APPLY_YIELD_BYTES {
+                bytes_since_yield = 0;
+                tokio::task::yield_now().await;
+            }
             self.applied_state.apply_pause.wait_until_over().await;
             let entry =
                 if codec::lacks_content(&entry) { self.load(&entry, &mut chunk, end).await? } else { entry };
@@ -112,6 +118,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let applied_inline = self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?;
             let is_own = self.applied_state.has_proposed(&entry);
             let index = entry.log_id.index;
+            bytes_since_yield += codec::body_len(&entry);
             let outcomes = match applied_inline {
                 Some(applied) => applied,
                 None => {
