@@ -70,6 +70,8 @@ const ZEROS_BYTES: usize = 256 << 10;
 const BLOCK_BYTES: u64 = 4 << 10;
 /// How much is rewritten at a time.
 const REWRITE_BYTES: u64 = 4 << 20;
+/// How much of a large write is passed to the disk at a time.
+const WRITEBACK_BYTES: usize = 512 << 10;
 
 /// A change of the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -439,11 +441,28 @@ impl DiskFile {
 
     /// After an error, any part of the bytes may have been written.
     pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
+        self.run_write(bytes, offset, || self.file.write_all_at(bytes, offset))
+    }
+
+    /// As [`write_at`](Self::write_at), for many bytes that the caller syncs next. The disk gets the first of
+    /// them while the rest is copied, which shortens that sync.
+    pub(crate) fn write_before_sync(&self, bytes: &[u8], offset: u64) -> Result<()> {
+        self.run_write(bytes, offset, || {
+            for (piece, at) in bytes.chunks(WRITEBACK_BYTES).zip((offset..).step_by(WRITEBACK_BYTES)) {
+                self.file.write_all_at(piece, at)?;
+                // Changed pages stay in the cache: the request only starts their write to the disk.
+                drop_cached_part(&self.file, at, piece.len() as u64);
+            }
+            Ok(())
+        })
+    }
+
+    fn run_write(&self, bytes: &[u8], offset: u64, write: impl Fn() -> io::Result<()>) -> Result<()> {
         self.disk.run(Operation::Write, &self.path, "write to the file", || {
             if let Some(probe) = &self.disk.probe {
                 probe.write(&self.path, bytes, offset)?;
             }
-            self.file.write_all_at(bytes, offset)
+            write()
         })
     }
 
