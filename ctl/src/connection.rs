@@ -570,27 +570,41 @@ impl Client {
         let deadline = self.leader_deadline();
         let mut named_before = None;
         loop {
-            let Some(mut follower) = self.switch_or_find_follower().await? else { return Ok(()) };
+            let Some(others) = self.switch_or_list_others().await? else { return Ok(()) };
 
-            // The user may lack the permission for the status, or no node may lead.
-            let status = follower.call(Kind::READ, GetStatusRequest::default()).await;
-            let status = status.ok().and_then(|answer| answer.status);
+            let mut names = Vec::new();
+            let mut status = None;
+            for mut other in others {
+                // The user may lack the permission for the status.
+                let Ok(answer) = other.call(Kind::READ, GetStatusRequest::default()).await else { continue };
+                names.extend(answer.header.map(|header| header.node_name));
+                status = answer.status;
+            }
+
             let may_change = status.as_ref().is_some_and(may_have_quorum);
             let named = status.and_then(|status| status.leader).map(|leader| leader.name);
-            let is_settled = named.is_some() && named == named_before;
+            // A new leader serves only once a quorum has stored its first entry.
+            let is_endpoint = named.as_ref().is_some_and(|name| names.contains(name));
+            let is_settled = named.is_some() && named == named_before && !is_endpoint;
             if !may_change || is_settled || Instant::now() >= deadline {
-                let hint = named.map(|name| format!(". The leader is {name}")).unwrap_or_default();
-                return Err(Error::Local(format!("{NO_LEADER_ENDPOINT}{hint}")));
+                return Err(Error::Local(match named {
+                    Some(name) if is_endpoint => {
+                        format!("the leader {name} is not ready; see `vaylixctl status`")
+                    }
+                    Some(name) => format!("{NO_LEADER_ENDPOINT}. The leader is {name}"),
+                    None => NO_LEADER_ENDPOINT.to_owned(),
+                }));
             }
             named_before = named;
             tokio::time::sleep(LEADER_PAUSE).await;
         }
     }
 
-    /// Switches to the leader if it is among the endpoints. Otherwise returns a client for another node.
-    async fn switch_or_find_follower(&mut self) -> Result<Option<Self>, Error> {
+    /// Switches to the leader if it is among the endpoints and ready. Otherwise returns a client for each node that
+    /// has responded.
+    async fn switch_or_list_others(&mut self) -> Result<Option<Vec<Self>>, Error> {
         let mut failures = Vec::new();
-        let mut follower = None;
+        let mut others = Vec::new();
         let mut candidates = VecDeque::from(self.endpoints.clone());
         while let Some(address) = next_address(&mut candidates).await {
             let mut client = self.for_endpoint(&address);
@@ -602,14 +616,14 @@ impl Client {
                     return Ok(None);
                 }
                 Err(Error::Unreachable(more)) => failures.extend(more),
-                Ok(_) => follower = Some(client),
+                Ok(_) => others.push(client),
                 Err(_) => {}
             }
         }
         if failures.len() == self.endpoints.len() {
             return Err(Error::Unreachable(failures));
         }
-        follower.map(Some).ok_or_else(|| Error::Local(NO_LEADER_ENDPOINT.to_owned()))
+        Ok(Some(others))
     }
 
     /// The timeout for a request of this kind.
