@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 240 * 1024;
 const CHUNKS_BUFFERED_MAX: usize = 4;
 
 /// How often a file is uploaded again, because the leader has changed.
-const UPLOAD_REPEATS_MAX: usize = 3;
+pub(super) const UPLOAD_REPEATS_MAX: usize = 3;
 
 /// The feature level at which the leases of etcd's API outlast a restore.
 const LASTING_LEASES_LEVEL: u32 = 4;
@@ -88,7 +88,11 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             let first = session.client.clone();
             session.client.switch_to_leader().await?;
             if let Some(file) = file {
-                return restore_file_at_leader(session, file, message).await;
+                // A pipe cannot be read again.
+                let repeats_max = if file.is_file() { UPLOAD_REPEATS_MAX } else { 0 };
+                let attempt =
+                    async |session: &mut Session| restore_file(session, file, message.clone()).await;
+                return repeat_at_new_leader(&mut session, repeats_max, attempt).await;
             }
             check_same_backup(first, &mut session.client, &message.name).await?;
             restore(&mut session, &message.name.clone(), Kind::LONG_READ, message).await
@@ -327,17 +331,16 @@ async fn list(mut session: Session) -> Result<(), Error> {
     session.ui.show(&all, &table(&["NAME", "SIZE", "WRITTEN", "MANIFEST"], all.backups.iter().map(row)))
 }
 
-/// Restores a local file. The upload stays on one node, so the restore starts again if leadership moves meanwhile.
-async fn restore_file_at_leader(
-    mut session: Session,
-    file: &Path,
-    message: RestoreBackupRequest,
+/// Runs an `attempt` to upload a backup and restore it. The upload stays on one node, so the attempt is repeated if
+/// leadership moves meanwhile.
+pub(super) async fn repeat_at_new_leader(
+    session: &mut Session,
+    repeats_max: usize,
+    mut attempt: impl AsyncFnMut(&mut Session) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    // A pipe cannot be read again.
-    let repeats_max = if file.is_file() { UPLOAD_REPEATS_MAX } else { 0 };
     for _ in 0..repeats_max {
         let address = session.client.address();
-        match restore_file(&mut session, file, message.clone()).await {
+        match attempt(session).await {
             Err(error) if error.is(Code::FollowerWriteRejected) => session.client.switch_to_leader().await?,
             // The leader may have stopped.
             Err(error) if matches!(error, Error::Unreachable(_)) || error.is(Code::EngineWorkerClosed) => {
@@ -349,7 +352,7 @@ async fn restore_file_at_leader(
         }
         print_status("the leader has changed, and nothing was restored: starting again")?;
     }
-    restore_file(&mut session, file, message).await
+    attempt(session).await
 }
 
 async fn restore_file(
@@ -633,7 +636,7 @@ async fn receive(
 }
 
 /// What is uploaded: its name in messages, its bytes, and their number; 0 if that is unknown.
-pub(super) type Upload<'a> = (&'a Path, Box<dyn Read>, u64);
+pub(super) type Upload<'a> = (&'a Path, Box<dyn Read + 'a>, u64);
 
 fn local(file: &Path) -> Result<Upload<'_>, Error> {
     refuse_compressed(file)?;

@@ -36,8 +36,8 @@ struct Stored {
 /// the key and the value. JSON would take a third more.
 fn to_record(entry: &Entry<'_>) -> io::Result<Vec<u8>> {
     let key_len = u32::try_from(entry.key.len()).map_err(io::Error::other)?;
-    let (version, deadline) =
-        (entry.version.to_le_bytes(), entry.expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
+    let version = entry.version.to_le_bytes();
+    let deadline = entry.expires_at_ms.unwrap_or(u64::MAX).to_le_bytes();
     Ok([&version[..], &deadline, &key_len.to_le_bytes(), &entry.key, &entry.value].concat())
 }
 
@@ -46,7 +46,8 @@ fn from_record(record: &[u8]) -> Option<Entry<'_>> {
     let (deadline, rest) = rest.split_first_chunk()?;
     let (key_len, rest) = rest.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(u32::from_le_bytes(*key_len) as usize)?;
-    let expires_at_ms = Some(u64::from_le_bytes(*deadline)).filter(|deadline| *deadline < u64::MAX);
+    let deadline = u64::from_le_bytes(*deadline);
+    let expires_at_ms = if deadline == u64::MAX { None } else { Some(deadline) };
     Some(Entry { key: key.into(), value: value.into(), expires_at_ms, version: u64::from_le_bytes(*version) })
 }
 
@@ -83,9 +84,8 @@ impl Document {
         Ok(())
     }
 
-    /// Returns the bytes of the whole document, and their number. The restore continues above `revision`, which is that
-    /// of etcd.
-    pub(super) fn finish(mut self, revision: i64, leases: &Leases) -> io::Result<(Box<dyn Read>, u64)> {
+    /// The restore continues above `revision`, which is that of etcd.
+    pub(super) fn finish(mut self, revision: i64, leases: &Leases) -> io::Result<FinishedDocument> {
         let now_ms = time::now_ms();
         let head = format!(
             r#"{{"version":2,"created_at_ms":{now_ms},"source_engine_version":3,"source_sequence":0,"entries":["#
@@ -104,22 +104,38 @@ impl Document {
         // Keys of one transaction stay in the order in which they were added.
         self.entries.sort_unstable_by_key(|entry| (entry.create_revision, entry.bytes.start));
         let comma_count = self.entries.len().saturating_sub(1);
-        let total = (head.len() + comma_count + tail.len()) as u64 + self.json_bytes;
+        let size_bytes = (head.len() + comma_count + tail.len()) as u64 + self.json_bytes;
         let file = self.file.into_inner().map_err(|failed| with_advice(failed.error()))?;
-        let entries = Sorted { file, current: Cursor::default(), later: self.entries.into_iter() };
-        Ok((Box::new(Cursor::new(head).chain(entries).chain(Cursor::new(tail))), total))
+        Ok(FinishedDocument { head, file, entries: self.entries, tail, size_bytes })
+    }
+}
+
+/// A whole backup, which can be read several times.
+pub(super) struct FinishedDocument {
+    head: String,
+    file: File,
+    /// In the order of their creation.
+    entries: Vec<Stored>,
+    tail: Vec<u8>,
+    pub(super) size_bytes: u64,
+}
+
+impl FinishedDocument {
+    pub(super) fn reader(&self) -> impl Read {
+        let entries = Sorted { file: &self.file, current: Cursor::default(), later: self.entries.iter() };
+        self.head.as_bytes().chain(entries).chain(&self.tail[..])
     }
 }
 
 /// Reads the stored entries as JSON, in the order of their list.
-struct Sorted {
-    file: File,
+struct Sorted<'a> {
+    file: &'a File,
     /// The entry that is being read, with the comma after it.
     current: Cursor<Vec<u8>>,
-    later: std::vec::IntoIter<Stored>,
+    later: std::slice::Iter<'a, Stored>,
 }
 
-impl Sorted {
+impl Sorted<'_> {
     /// Returns false after the last entry.
     fn advance(&mut self) -> io::Result<bool> {
         let Some(Stored { bytes, .. }) = self.later.next() else { return Ok(false) };
@@ -137,7 +153,7 @@ impl Sorted {
     }
 }
 
-impl Read for Sorted {
+impl Read for Sorted<'_> {
     /// Fills the buffer, because each read becomes a message of the upload.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = self.current.read(buffer)?;
@@ -162,10 +178,10 @@ mod tests {
         });
         let mut document = Document::new().unwrap();
         for Entry { key, value, expires_at_ms, .. } in &entries {
-            let (key, value) = (key.to_vec().into(), value.to_vec().into());
-            document
-                .add(&KeyValue { key, value, version: 5, ..KeyValue::default() }, *expires_at_ms)
-                .unwrap();
+            let key = key.to_vec().into();
+            let value = value.to_vec().into();
+            let added = KeyValue { key, value, version: 5, ..KeyValue::default() };
+            document.add(&added, *expires_at_ms).unwrap();
         }
         document.file.flush().unwrap();
         assert!(document.file.get_ref().metadata().unwrap().len() < 6100);
@@ -175,7 +191,8 @@ mod tests {
             found.push(entry);
             true
         };
-        vaylix_backup::entries(document.finish(9, &Leases::default()).unwrap().0, 2, collect).unwrap();
+        let finished = document.finish(9, &Leases::default()).unwrap();
+        vaylix_backup::entries(finished.reader(), 2, collect).unwrap();
         assert_eq!(found, entries);
     }
 
@@ -189,10 +206,10 @@ mod tests {
                     .add(&KeyValue { key: key.into(), value, create_revision, ..KeyValue::default() }, None)
                     .unwrap();
             }
-            let (mut content, total) = document.finish(9, &Leases::default()).unwrap();
+            let finished = document.finish(9, &Leases::default()).unwrap();
             let mut bytes = Vec::new();
-            content.read_to_end(&mut bytes).unwrap();
-            assert_eq!(vaylix_backup::check(&bytes[..], 0).unwrap().summary.byte_len, total);
+            finished.reader().read_to_end(&mut bytes).unwrap();
+            assert_eq!(vaylix_backup::check(&bytes[..], 0).unwrap().summary.byte_len, finished.size_bytes);
 
             let mut keys = Vec::new();
             let collect = |entry: vaylix_backup::Entry<'_>| {

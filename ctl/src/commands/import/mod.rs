@@ -26,7 +26,9 @@ use self::source::{Leased, LeftOut, Limits, Report};
 use self::stepwise::Writer;
 use super::Session;
 use super::access::unless_denied;
-use super::backup::{Upload, counted, execute_restore, temporary_name, upload};
+use super::backup::{
+    UPLOAD_REPEATS_MAX, Upload, counted, execute_restore, repeat_at_new_leader, temporary_name, upload,
+};
 use crate::connection::{self, Kind};
 use crate::error::Error;
 use crate::interruption;
@@ -127,8 +129,15 @@ pub(super) async fn run(
         Some(_) => Leases { leases: Vec::new(), keys: Vec::new() },
         None => leases::for_restore(&leased, &owners),
     };
-    let (content, total) = backup.finish(report.revision, &restored_leases)?;
-    write(&mut session, login, ("etcd keys".as_ref(), content, total), writer).await?;
+    let backup = backup.finish(report.revision, &restored_leases)?;
+    // An import in steps may have changed something before it fails.
+    let repeats_max = if writer.is_some() { 0 } else { UPLOAD_REPEATS_MAX };
+    let attempt = async |session: &mut Session| {
+        let upload: Upload<'_> = ("etcd keys".as_ref(), Box::new(backup.reader()), backup.size_bytes);
+        write(session, login, upload, writer.take()).await
+    };
+    repeat_at_new_leader(&mut session, repeats_max, attempt).await?;
+
     report.done = true;
     warn_of_earlier_revision(&mut session, &report).await?;
     if let Some((mut etcd, extent)) = running {
