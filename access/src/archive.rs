@@ -89,6 +89,13 @@ impl Archive {
         Some(ArchiveReport { location, schedule: archiver.schedule(), status: archiver.status() })
     }
 
+    /// A number that changes while the log or a base is being uploaded.
+    #[must_use]
+    pub fn progress(&self) -> u64 {
+        let Some(ArchiveReport { status, .. }) = self.report() else { return 0 };
+        status.archived_index + status.base_uploaded_bytes.unwrap_or(0)
+    }
+
     fn archiver(&self) -> Result<&(Archiver, PrefixReader), ErrorReply> {
         let message = "feature is not active: the leader was started without --archive";
         self.archiver.get().ok_or_else(|| ErrorReply::new(Code::FeatureNotActive, message))

@@ -1030,6 +1030,12 @@ impl Node {
         })
     }
 
+    /// A number that grows while this node writes a snapshot of its state.
+    #[must_use]
+    pub fn snapshot_progress(&self) -> u64 {
+        self.0.node.applied_state.snapshot_progress()
+    }
+
     /// Makes a new storage key and encrypts under it whatever is written from now on, beginning with a new segment of
     /// the log and a snapshot. Returns its id, a UUID as text. Older keys are kept for what is encrypted under them.
     ///

@@ -82,8 +82,8 @@ operations! {
         GET "/v1/maintenance" => get_maintenance_mode(GetMaintenanceModeRequest) = maintenance::get_mode;
         PUT "/v1/maintenance" [Leader] =>
             set_maintenance_mode(SetMaintenanceModeRequest) = maintenance::set_mode;
-        POST "/v1/snapshots" [Leader Long] => take_snapshot(TakeSnapshotRequest) = maintenance::take_snapshot;
-        POST "/v1/storage-keys" [Long] =>
+        POST "/v1/snapshots" [Leader Bulk] => take_snapshot(TakeSnapshotRequest) = maintenance::take_snapshot;
+        POST "/v1/storage-keys" [Bulk] =>
             rotate_storage_key(RotateStorageKeyRequest) = maintenance::rotate_storage_key;
         PUT "/v1/drain" [Own] => drain(DrainRequest) = maintenance::drain;
         GET "/v1/settings" [Own] => list_settings(ListSettingsRequest) = maintenance::list_settings;
@@ -99,7 +99,7 @@ operations! {
     }
     service ArchiveService {
         GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
-        POST "/v1/archive/flush" [Leader Long] => flush_archive(FlushArchiveRequest) = archive::flush;
+        POST "/v1/archive/flush" [Leader Bulk] => flush_archive(FlushArchiveRequest) = archive::flush;
         POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
         POST "/v1/archive/restore" [Leader Bulk] =>
             restore_prefix(RestorePrefixRequest) = archive::restore_prefix;

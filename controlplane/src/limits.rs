@@ -51,11 +51,11 @@ pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long `/metrics` waits for the file system to report the free space.
 pub(crate) const SAMPLE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How long a change of the membership may take: a new member has to catch up. Work on a backup file may make no
-/// progress for this long.
+/// How long a change of the membership may take: a new member has to catch up. Work on a backup file, a snapshot
+/// or the archive's uploads may make no progress for this long.
 pub(crate) const LONG_REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// How long a request may take that reads a whole state from the archive.
+/// How long a request may take that reads or writes a whole state.
 pub(crate) const BULK_REQUEST_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long the upload of a backup may make no progress, and how long it may take altogether.

@@ -5,8 +5,21 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use crate::error::{ApiError, Result};
+use crate::limits::LONG_REQUEST_TIME_MAX;
+
 /// How often the progress is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Waits for a change while it makes progress. Its handler calls this, because a follower that has forwarded the
+/// request does not see the progress.
+pub(crate) async fn while_progressing<T>(
+    progress: impl Fn() -> u64,
+    change: impl Future<Output = T>,
+) -> Result<T> {
+    let outcome = unless_stalled(LONG_REQUEST_TIME_MAX, None, progress, change).await;
+    outcome.ok_or_else(|| ApiError::deadline_exceeded(true))
+}
 
 /// Waits for `answer`. Returns none once `progress` has stayed the same for `stall_max`, or after `requested`, which is
 /// the client's own timeout.

@@ -98,6 +98,12 @@ impl Backups {
         self.progress.load(Ordering::Relaxed)
     }
 
+    /// A number that grows while a snapshot is being written.
+    #[must_use]
+    pub fn snapshot_progress(&self) -> u64 {
+        self.gateway.node.snapshot_progress()
+    }
+
     pub(crate) async fn snapshot(&self) -> Result<Reply, ErrorReply> {
         match self.gateway.node.snapshot().await {
             Ok(()) => Ok(Reply::Ok),

@@ -78,6 +78,8 @@ pub(crate) struct AppliedState {
     storing: Mutex<()>,
     /// Counters of all snapshots since the start.
     counts: Mutex<SnapshotCounts>,
+    /// Grows with each piece of a view that is written to a snapshot.
+    snapshot_progress: AtomicU64,
     /// Bytes of log entries applied by this process, and how many of them the stored snapshot covers.
     log_bytes: AtomicU64,
     log_bytes_stored: AtomicU64,
@@ -173,6 +175,7 @@ impl AppliedState {
             log_bytes: AtomicU64::new(0),
             log_bytes_stored: AtomicU64::new(0),
             log_bytes_max,
+            snapshot_progress: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
             slow_apply_ms: AtomicU64::new(0),
             is_applying_costly_entry: AtomicBool::new(false),
@@ -490,6 +493,10 @@ impl AppliedState {
         *self.counts.lock()
     }
 
+    pub(crate) fn snapshot_progress(&self) -> u64 {
+        self.snapshot_progress.load(Ordering::Relaxed)
+    }
+
     /// A snapshot was written.
     fn count_snapshot(&self, took: Duration, info: &Info) {
         let mut counts = self.counts.lock();
@@ -573,10 +580,8 @@ impl AppliedState {
     /// Makes a view the snapshot on disk, unless that is newer, or as new and encrypted under the active key. Blocks
     /// until it is durable. Calls `throttle` regularly, which may block.
     pub(crate) fn store(&self, view: &View, throttle: impl Fn() + Sync) -> Result<Stored, StorageError> {
-        self.store_image(&view.meta, view.log_bytes, |sink| {
-            snapshot_file::encode(&view.root, sink, &throttle)
-        })
-        .inspect_err(|_| self.count_failed_snapshot())
+        self.store_image(&view.meta, view.log_bytes, |sink| self.encode_view(view, sink, &throttle))
+            .inspect_err(|_| self.count_failed_snapshot())
     }
 
     /// Makes a view the snapshot on disk, even if that is as new. A damaged one is not kept for point-in-time recovery.
@@ -594,10 +599,17 @@ impl AppliedState {
         }
         let is_of_use = !is_stored_damaged && stored_index < view.record_index();
         let previous = if is_of_use { self.previous_snapshot } else { PreviousSnapshot::Replaced };
-        let body = |sink: &mut FrameWriter<'_>| snapshot_file::encode(&view.root, sink, &throttle);
+        let body = |sink: &mut FrameWriter<'_>| self.encode_view(view, sink, &throttle);
         self.write_snapshot(&view.meta, view.log_bytes, previous, body)
             .inspect_err(|_| self.count_failed_snapshot())?;
         Ok(true)
+    }
+
+    fn encode_view(&self, view: &View, sink: &mut FrameWriter<'_>, throttle: &dyn Fn()) -> io::Result<()> {
+        snapshot_file::encode(&view.root, sink, &|| {
+            self.snapshot_progress.fetch_add(1, Ordering::Relaxed);
+            throttle();
+        })
     }
 
     fn store_image(

@@ -220,7 +220,9 @@ mod tests {
             assert!(find(&Method::POST, path).uses_backup_files, "{path}");
         }
         assert!(!find(&Method::POST, "/v1/cluster/members").uses_backup_files);
-        assert!(find(&Method::POST, "/v1/archive/restore").time_max > LONG_REQUEST_TIME_MAX);
+        for path in ["/v1/archive/restore", "/v1/archive/flush", "/v1/snapshots", "/v1/storage-keys"] {
+            assert!(find(&Method::POST, path).time_max > LONG_REQUEST_TIME_MAX, "{path}");
+        }
         let key = |method, query| find(&method, "/v1/keys/k").for_query(query).time_max;
         assert_eq!(key(Method::GET, Some("wait=60s&after=x-1")), WAITING_REQUEST_TIME_MAX);
         for (method, query) in

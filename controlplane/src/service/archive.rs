@@ -8,6 +8,7 @@ use vaylix_settings::timestamp::millis;
 use super::configuration;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
+use crate::request_timeout::while_progressing;
 
 const LEADER_WITHOUT_ARCHIVE: &str =
     "the leader runs a release without archive support: upgrade it, or run vaylixctl leader transfer";
@@ -66,7 +67,9 @@ fn drill(drill: archive::Drill) -> Drill {
 
 pub(crate) async fn flush(auth: RequestAuth, _: FlushArchiveRequest) -> Result<FlushArchiveResponse> {
     let mut caller = auth.identify().await?;
-    let archived_index = auth.access()?.archive.flush(&mut caller).await?;
+    let access = auth.access()?;
+    let flush = access.archive.flush(&mut caller);
+    let archived_index = while_progressing(|| access.archive.progress(), flush).await??;
     Ok(FlushArchiveResponse { header: header(&caller), archived_index })
 }
 

@@ -6,6 +6,7 @@ use vaylix_proto::{Command, OperationKind};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
+use crate::request_timeout::while_progressing;
 use crate::settings::{Setting as ServerSetting, SettingSource as ServerSettingSource};
 use crate::stream::{self, Messages};
 
@@ -30,7 +31,8 @@ pub(crate) async fn set_mode(
 
 pub(crate) async fn take_snapshot(auth: RequestAuth, _: TakeSnapshotRequest) -> Result<TakeSnapshotResponse> {
     let mut caller = auth.identify().await?;
-    caller.run(Command::Snapshot).await?;
+    let access = auth.access()?;
+    while_progressing(|| access.backups.snapshot_progress(), caller.run(Command::Snapshot)).await??;
     Ok(TakeSnapshotResponse { header: header(&caller) })
 }
 
@@ -39,7 +41,9 @@ pub(crate) async fn rotate_storage_key(
     _: RotateStorageKeyRequest,
 ) -> Result<RotateStorageKeyResponse> {
     let mut caller = auth.identify().await?;
-    let key_id = auth.access()?.maintenance.rotate_storage_key(&mut caller).await?;
+    let access = auth.access()?;
+    let rotation = access.maintenance.rotate_storage_key(&mut caller);
+    let key_id = while_progressing(|| access.backups.snapshot_progress(), rotation).await??;
     Ok(RotateStorageKeyResponse { header: header(&caller), key_id })
 }
 

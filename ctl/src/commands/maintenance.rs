@@ -47,7 +47,7 @@ pub(super) async fn drain(mut session: Session, state: Switch) -> Result<(), Err
 }
 
 pub(super) async fn rotate_key(mut session: Session) -> Result<(), Error> {
-    let answer = session.client.call(Kind::CHANGE, RotateStorageKeyRequest {}).await?;
+    let answer = session.client.call(Kind::LONG_CHANGE, RotateStorageKeyRequest {}).await?;
     let text = format!("{} writes under the key {}", node(answer.header.as_ref()), answer.key_id);
     session.ui.show(&answer, &text)
 }
