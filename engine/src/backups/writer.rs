@@ -64,7 +64,8 @@ impl<'a> BackupWriter<'a> {
         write: impl FnOnce(&mut Sink<'_>) -> io::Result<T>,
     ) -> Result<T, BackupError> {
         let path = self.location.directory.display_path(&self.prepared.document());
-        let (file, probe) = (&self.document, self.probe);
+        let file = &self.document;
+        let probe = self.probe;
         let sync = || probe.run(Operation::Sync, &path, || file.sync_all());
         let written = thread::scope(|scope| {
             let (sync_requests, received) = mpsc::sync_channel(0);
@@ -87,7 +88,9 @@ impl<'a> BackupWriter<'a> {
 
             // A failed sync also fails the next write, so its error comes first.
             join(syncing)??;
-            written.and_then(|result| sync().map(|()| result))
+            let result = written?;
+            sync()?;
+            Ok::<_, io::Error>(result)
         });
         written.map_err(|error| if should_continue() { error.into() } else { BackupError::Stopped })
     }
