@@ -37,6 +37,7 @@ mod theft;
 mod time;
 mod tls;
 mod transfer;
+mod unready_leader;
 mod upstream;
 mod user_limit;
 mod watches;
