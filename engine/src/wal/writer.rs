@@ -384,7 +384,11 @@ impl Writer {
                 if at > offset && is_synced {
                     sync_part()?;
                 }
-                active.file.write_at(part, at)?;
+                if is_synced && len > BULK_FRAME_BYTES_MIN {
+                    active.file.write_before_sync(part, at)?;
+                } else {
+                    active.file.write_at(part, at)?;
+                }
             }
             let _span = is_synced.then(|| sync_span(&self.spans));
             if is_synced { sync_part() } else { Ok(()) }
