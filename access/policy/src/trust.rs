@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vaylix_engine::dump::identity::{Rule, Target};
+use vaylix_engine::dump::identity::{Issuer, Rule, Target};
 
 use crate::{JwtProof, Policy};
 
@@ -14,6 +14,12 @@ impl Policy {
         matches!(&rule.target, Target::User(name) if name == user)
             && proof.issued_at_ms > rule.reset_at_ms
             && issuer.is_some_and(|issuer| issuer.keys.iter().any(|key| key.fingerprint == proof.key))
+    }
+
+    /// Gives a new rule of `issuer` the latest reset that it [inherits](Rule::inherit_reset) from these rules.
+    pub fn pass_on_reset(&self, rule: &mut Rule, issuer: &Issuer) {
+        let is_alias = |name: &str| self.issuers.get(name).is_some_and(|other| other.is_alias_of(issuer));
+        rule.inherit_reset(self.trust_rules.values(), is_alias);
     }
 
     /// Whether this user logs in through single sign-on.

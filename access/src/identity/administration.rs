@@ -266,7 +266,7 @@ pub(super) fn put_rule(policy: &mut Policy, id: &str, mut rule: Rule) -> Result<
     let after_others_ms =
         policy.trust_rules.values().map(|other| other.created_at_ms.saturating_add(1)).max();
     rule.created_at_ms = rule.created_at_ms.max(after_others_ms.unwrap_or(0));
-    rule.inherit_reset(policy.trust_rules.values());
+    policy.pass_on_reset(&mut rule, issuer);
     match policy.trust_rules.insert(id.into(), rule.clone()) {
         Some(_) => Err(errors::contended()),
         None => Ok((id.to_owned(), rule)),

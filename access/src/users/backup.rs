@@ -199,11 +199,12 @@ impl PolicyUpdate<'_> {
             .collect();
         next.trust_rules.clear();
         for (id, rule) in rules {
+            let Some(issuer) = next.issuers.get(&*rule.issuer) else { continue };
             let mut rule = rule.clone();
             // A stolen token stays refused.
             match before.trust_rules.get(id.as_str()) {
                 Some(present) => rule.reset_at_ms = rule.reset_at_ms.max(present.reset_at_ms),
-                None => rule.inherit_reset(before.trust_rules.values()),
+                None => before.pass_on_reset(&mut rule, issuer),
             }
             next.trust_rules.insert(id.as_str().into(), rule);
         }

@@ -128,6 +128,16 @@ pub enum Target {
     Role(String),
 }
 
+impl Issuer {
+    /// Whether one token can be valid for both. The URL alone does not tell, because many Kubernetes clusters have
+    /// the same one. The audiences may differ, because a token can have several.
+    #[must_use]
+    pub fn is_alias_of(&self, other: &Self) -> bool {
+        let is_shared = |key: &Key| other.keys.iter().any(|other_key| other_key.material == key.material);
+        self.url == other.url && self.keys.iter().any(is_shared)
+    }
+}
+
 impl Rule {
     /// Checks that the conditions restrict the tokens, and are within their limits.
     ///
@@ -138,10 +148,14 @@ impl Rule {
     }
 
     /// Gives a new rule the latest reset of the existing rules with its issuer and target. An edit replaces a rule
-    /// with a new one, which would otherwise accept a stolen token again.
-    pub fn inherit_reset<'a>(&mut self, existing: impl Iterator<Item = &'a Self>) {
+    /// with a new one, which would otherwise accept a stolen token again. `is_alias` tells the issuer's other names.
+    pub fn inherit_reset<'a>(
+        &mut self,
+        existing: impl Iterator<Item = &'a Self>,
+        is_alias: impl Fn(&str) -> bool,
+    ) {
         for other in existing {
-            if other.issuer == self.issuer && other.target == self.target {
+            if other.target == self.target && (other.issuer == self.issuer || is_alias(&other.issuer)) {
                 self.reset_at_ms = self.reset_at_ms.max(other.reset_at_ms);
             }
         }

@@ -5,7 +5,7 @@ use vaylix_testkit::{Server, ctl};
 
 use super::people::log_in;
 use super::provider::Provider;
-use super::{create_user, set_issuer, text, trust, user_of};
+use super::{AUDIENCE, create_user, set_issuer, text, trust, user_of};
 use crate::access_files::Repository;
 use crate::tokens::change;
 
@@ -45,6 +45,28 @@ fn trust_rules_are_replaced_and_people_are_no_drift() {
 
     files.write("all.yaml", &FILE.replace("groups=ops", "groups=others"));
     files.run_as(&ann, &server, "apply --yes").failed(1, "from your own login");
+}
+
+#[test]
+fn a_reset_outlasts_a_new_name_for_its_issuer() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    set_issuer(&server, &provider);
+    create_user(&server, "web");
+    let id = trust(&server, ("sub", "web-1"), "user", "web");
+    change(&server, "POST", "/v1/backups", json!({ "name": "b", "withUsers": true }));
+    let stolen = provider.token(&json!({ "sub": "web-1" }));
+    assert_eq!(user_of(&server, &stolen).as_deref(), Ok("web"));
+    ctl::run(&server, &format!("trust reset {id} --yes")).ok();
+
+    let settings = json!({ "url": provider.url, "caPem": provider.ca_pem, "audience": AUDIENCE });
+    change(&server, "PUT", "/v1/issuers/renamed", settings);
+    ctl::run(&server, "trust add renamed sub=web-1 --user web").ok();
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+
+    ctl::run(&server, "issuer delete corp --yes").failed(0, "");
+    change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007", "under the earlier name");
 }
 
 #[test]
