@@ -299,6 +299,9 @@ fn a_distant_follower_judges_a_password_by_the_newest_rules() {
         "the guess counts against the new password"
     );
 
+    change("alter user ann password Correct-Horse-5");
+    assert_eq!(log_in("ann", "Correct-Horse-5"), Ok(Reply::Ok), "a new password ends the lockout at once");
+
     cluster.network().set(Party::Node(leader), Party::Node(followers[0]), Link::Drop);
     assert_eq!(log_in("unknown", "guess"), Err("SRV-005".to_owned()), "the rules may be on their way");
     assert_eq!(log_in("unknown", "guess"), Err("SRV-031".to_owned()), "the guess counts all the same");

@@ -220,8 +220,14 @@ async fn authenticate(
 async fn begin_attempt(gateway: &Gateway, user: &str, connection: Connection) -> Result<Attempt, ErrorReply> {
     // A lockout is about one password, and ends when the user gets another one.
     let current_hash = || Ok(gateway.policy()?.password_hash(user).map(str::to_owned));
-    let attempt = gateway.auth.failures.attempt(user, current_hash, connection.peer.ip());
-    attempt.await?.map_err(|left| {
+    let attempt = || gateway.auth.failures.attempt(user, current_hash, connection.peer.ip());
+    if let Ok(allowed) = attempt().await? {
+        return Ok(allowed);
+    }
+
+    // The leader may have set that other password a moment ago. If no leader responds, the lockout stands.
+    confirm_rules(gateway).await;
+    attempt().await?.map_err(|left| {
         gateway.counters().increment(Metric::LoginsLocked);
         errors::locked(user, left)
     })
