@@ -163,7 +163,8 @@ impl Incoming {
             } else {
                 self.body.frame().await
             };
-            match frame.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
+            let frame = frame.transpose().map_err(|error| self.form.broken_body(&error))?;
+            match frame.map(|frame| frame.into_data()) {
                 Some(Ok(data)) => {
                     self.room.count_received(data.len());
                     self.buffer.extend_from_slice(&data);
@@ -223,6 +224,14 @@ fn too_large(bytes_max: usize) -> Status {
 }
 
 impl Form {
+    /// A gRPC request fails to arrive only if its stream or connection has ended, as when a client exits.
+    fn broken_body(self, error: &axum::Error) -> Status {
+        match self {
+            Self::Grpc => Status::own(Code::Cancelled, error),
+            Self::Json => invalid(error),
+        }
+    }
+
     fn decode<T: Received>(self, bytes: Bytes) -> Result<T> {
         match self {
             Self::Grpc => T::decode(bytes).map_err(invalid),

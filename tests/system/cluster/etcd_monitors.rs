@@ -1,8 +1,10 @@
 //! What the monitors of etcd see of a cluster.
 
 use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
+use vaylix_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::{etcd, http};
+use vaylix_testkit::{Server, etcd, grpc, http};
 
 use crate::support::{Cluster, FAST_ELECTIONS, until};
 
@@ -108,4 +110,35 @@ fn every_node_tells_that_the_leader_is_full() {
     }
     let refusal = etcd::call(follower, "maintenance/alarm", &json!({ "action": "DEACTIVATE" }));
     assert!(refusal["message"].as_str().unwrap().contains("the leader's log"), "{refusal}");
+}
+
+#[test]
+fn the_streams_of_a_client_that_exits_count_as_canceled() {
+    const STREAMS: usize = 8;
+    let server = Server::start(&["--disable-auth", "--etcd-port", "0"]).unwrap();
+    let address = server.etcd_address();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let open = async || {
+        let channel = grpc::channel(address).await;
+        let requests = tokio_stream::once(LeaseKeepAliveRequest { id: 1 }).chain(tokio_stream::pending());
+        let path = "/etcdserverpb.Lease/LeaseKeepAlive";
+        let mut stream =
+            grpc::streaming::<LeaseKeepAliveResponse>(&channel, path, tonic::Request::new(requests))
+                .await
+                .unwrap();
+        stream.message().await.unwrap().unwrap();
+        stream
+    };
+    let _streams: Vec<_> = (0..STREAMS).map(|_| runtime.block_on(open())).collect();
+    // This closes the connections without ending their streams.
+    drop(runtime);
+
+    let series = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="LeaseKeepAlive""#;
+    until("all streams have ended", || {
+        let page = http::get(address, "/metrics").unwrap().text();
+        let mut lines = page.lines().filter(|line| line.contains("LeaseKeepAlive") && !line.ends_with(" 0"));
+        assert_eq!(lines.clone().find(|line| line.contains("InvalidArgument")), None);
+        let canceled = lines.find(|line| line.starts_with(series))?;
+        canceled.ends_with(&format!(" {STREAMS}")).then_some(())
+    });
 }
