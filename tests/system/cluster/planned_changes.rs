@@ -175,13 +175,14 @@ fn membership_changes_wait_out_transfers() {
 }
 
 /// Runs `vaylixctl` at a terminal, where it asks before it changes something.
-fn at_terminal(endpoints: &str, arguments: &[&str]) -> Process {
+pub(crate) fn at_terminal(endpoints: &str, arguments: &[&str]) -> Process {
     let command = ctl::program(endpoints, arguments);
     let words = [command.get_program()].into_iter().chain(command.get_args());
-    let line: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
+    let quoted: Vec<_> = words.map(|word| format!("'{}'", word.display())).collect();
+    let line = format!("stty cols 80 rows 24 && exec {}", quoted.join(" "));
 
     let mut script = isolated("script");
-    script.args(["--quiet", "--return", "--command", &line.join(" "), "/dev/null"]).stdin(Stdio::piped());
+    script.args(["--quiet", "--return", "--command", &line, "/dev/null"]).stdin(Stdio::piped());
     script.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     Process::spawn(script).unwrap()
 }

@@ -7,6 +7,7 @@ mod endpoints;
 mod load;
 mod nodes;
 mod report;
+mod screen;
 mod users;
 
 use std::cell::RefCell;
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 
 use self::endpoints::{EndpointStatus, MonitoredEndpoint, check_any_answered, poll_all};
 use self::report::ClusterReport;
+use self::screen::Screen;
 use super::Session;
 use crate::error::Error;
 use crate::options::TopOptions;
@@ -126,7 +128,7 @@ async fn show_once(shared: &SharedDashboard, ui: Ui, view: View<'_>) -> Result<(
     shared.wait_until(|dashboard| !dashboard.is_pending() && !awaits_report(dashboard)).await;
 
     let mut dashboard = shared.dashboard.borrow_mut();
-    ui.show(&*dashboard, &dashboard.text(view))?;
+    ui.show(&*dashboard, &dashboard.text(view, Screen::UNLIMITED))?;
     match dashboard.cluster.take() {
         Some(report) => report.check_complete(),
         None => check_any_answered(&dashboard.endpoints),
@@ -147,7 +149,8 @@ async fn show_live(shared: &SharedDashboard, ui: Ui, view: View<'_>) -> Result<(
 }
 
 fn show_frame(dashboard: &Dashboard, ui: Ui, view: View<'_>) -> Result<(), Error> {
-    let mut text = dashboard.text(view);
+    let screen = if ui.can_redraw() { Screen::of_terminal() } else { Screen::UNLIMITED };
+    let mut text = dashboard.text(view, screen);
     if let Some(gaps) = dashboard.cluster.as_ref().and_then(ClusterReport::describe_gaps) {
         text = format!("{text}\n\nnote: {}", escaped(&gaps));
     }
@@ -155,13 +158,13 @@ fn show_frame(dashboard: &Dashboard, ui: Ui, view: View<'_>) -> Result<(), Error
         return ui.show_next(dashboard, &text);
     }
 
-    let mut screen = HOME.to_owned();
+    let mut frame = HOME.to_owned();
     let now = time::timestamp(time::now_ms());
-    for line in [&*now, ""].into_iter().chain(text.lines()) {
-        screen.extend([line, CLEAR_LINE, "\n"]);
+    for line in screen.lines(&format!("{now}\n\n{text}")) {
+        frame.extend([&*line, CLEAR_LINE, "\n"]);
     }
-    screen.push_str(CLEAR_REST);
-    write(&screen)
+    frame.push_str(CLEAR_REST);
+    write(&frame)
 }
 
 impl Dashboard {
@@ -173,14 +176,14 @@ impl Dashboard {
         self.endpoints.iter().any(|endpoint| endpoint.client.is_some())
     }
 
-    fn text(&self, view: View<'_>) -> String {
+    fn text(&self, view: View<'_>, screen: Screen) -> String {
         let report = self.cluster.as_ref();
-        let nodes = || nodes::detailed_table(&self.endpoints, report);
+        let nodes = || nodes::detailed_table(&self.endpoints, report, screen);
         let load = report.and_then(|report| report.load.as_ref());
         match (view, load) {
             (View::Endpoints, _) => nodes::plain_table(&self.endpoints),
-            (View::Cluster, Some(load)) => format!("{}\n\n{}", nodes(), users::totals_table(load)),
-            (View::User(user), Some(load)) => users::tables_of_user(user, load),
+            (View::Cluster, Some(load)) => format!("{}\n\n{}", nodes(), users::totals_table(load, screen)),
+            (View::User(user), Some(load)) => users::tables_of_user(user, load, screen),
             (View::Cluster | View::User(_), None) => nodes(),
         }
     }

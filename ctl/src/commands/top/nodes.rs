@@ -9,8 +9,8 @@ use vaylix_admin_proto::v1::*;
 
 use super::endpoints::EndpointStatus;
 use super::report::ClusterReport;
+use super::screen::Screen;
 use crate::commands::cluster::{leader, role};
-use crate::render::table::table;
 use crate::render::{bytes, yes_or_no};
 
 /// The shortest pause that gets a note: the default election timeout.
@@ -22,6 +22,9 @@ const UNANSWERED_MIN_MS: u64 = 1_000;
 
 const COMMON_HEADS: [&str; 10] =
     ["ENDPOINT", "NODE", "ROLE", "READY", "TERM", "LEADER", "APPLIED", "LAG", "SYNC-P99", "LOG"];
+
+/// The columns that a narrow terminal omits, the least useful first.
+const OPTIONAL_HEADS: [&str; 4] = ["LOG", "TERM", "APPLIED", "LEADER"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Layout {
@@ -85,11 +88,15 @@ pub(super) fn delays(answer: &GetStatusResponse) -> Option<&RecentDelays> {
 }
 
 pub(super) fn plain_table(endpoints: &[EndpointStatus]) -> String {
-    render(&Vec::from_iter(endpoints.iter().map(Node::of_endpoint)), Layout::Plain)
+    render(&Vec::from_iter(endpoints.iter().map(Node::of_endpoint)), Layout::Plain, Screen::UNLIMITED)
 }
 
 /// The endpoints, followed by the other members. Without a node that reports its delays, it is the plain table.
-pub(super) fn detailed_table(endpoints: &[EndpointStatus], report: Option<&ClusterReport>) -> String {
+pub(super) fn detailed_table(
+    endpoints: &[EndpointStatus],
+    report: Option<&ClusterReport>,
+    screen: Screen,
+) -> String {
     let mut nodes: Vec<_> = endpoints.iter().map(Node::of_endpoint).collect();
     let answered = report.iter().flat_map(|report| &report.other_members).map(Node::of_answer);
     let missing = report.iter().flat_map(|report| &report.missing).map(Node::of_missing);
@@ -99,17 +106,18 @@ pub(super) fn detailed_table(endpoints: &[EndpointStatus], report: Option<&Clust
         }
     }
     let has_delays = nodes.iter().any(|node| node.delays().is_some());
-    render(&nodes, if has_delays { Layout::Detailed } else { Layout::Plain })
+    render(&nodes, if has_delays { Layout::Detailed } else { Layout::Plain }, screen)
 }
 
-fn render(nodes: &[Node<'_>], layout: Layout) -> String {
+fn render(nodes: &[Node<'_>], layout: Layout, screen: Screen) -> String {
     let mut heads = COMMON_HEADS.to_vec();
     if layout == Layout::Detailed {
         heads.extend(["LINK", "PAUSE"]);
     }
     heads.push("NOTE");
     let links = Links::among(nodes);
-    table(&heads, nodes.iter().map(|node| row(node, &links, layout)))
+    let rows: Vec<_> = nodes.iter().map(|node| row(node, &links, layout)).collect();
+    screen.table(&heads, &OPTIONAL_HEADS, &rows)
 }
 
 fn row(node: &Node<'_>, links: &Links<'_>, layout: Layout) -> Vec<String> {

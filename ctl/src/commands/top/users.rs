@@ -3,6 +3,7 @@
 use vaylix_admin_proto::v1::*;
 
 use super::load::{Load, SubjectLoad, UserLoad};
+use super::screen::Screen;
 use crate::render::table::table;
 use crate::render::{bytes, escaped, or_none};
 
@@ -11,7 +12,7 @@ const USERS_SHOWN_MAX: usize = 12;
 const SUBJECTS_SHOWN_MAX: usize = 12;
 const ADDRESSES_SHOWN_MAX: usize = 5;
 
-pub(super) fn totals_table(load: &Load) -> String {
+pub(super) fn totals_table(load: &Load, screen: Screen) -> String {
     const HEADS: [&str; 10] = [
         "USER",
         "READS/s",
@@ -27,11 +28,10 @@ pub(super) fn totals_table(load: &Load) -> String {
     let is_shown = |(rank, user): &(usize, &UserLoad)| *rank < USERS_SHOWN_MAX || user.limit.is_some();
     let rows: Vec<_> =
         load.users.iter().enumerate().filter(is_shown).map(|(_, user)| user_row(user)).collect();
+    let text = screen.table(&HEADS, &[], &rows);
     match load.users.len() - rows.len() {
-        0 => table(&HEADS, rows),
-        omitted => {
-            format!("{}\n({omitted} more with less load; --output json lists all)", table(&HEADS, rows))
-        }
+        0 => text,
+        omitted => format!("{text}\n({omitted} more with less load; --output json lists all)"),
     }
 }
 
@@ -68,12 +68,12 @@ fn limit(load: &UserLoad) -> String {
     format!("{limit}, not on {}", load.nodes_without_limit.join(","))
 }
 
-pub(super) fn tables_of_user(user: &str, load: &Load) -> String {
+pub(super) fn tables_of_user(user: &str, load: &Load, screen: Screen) -> String {
     if load.subjects.is_empty() {
         return format!("No requests of {} were sampled in the last 10 seconds.", escaped(user));
     }
-    let subjects = load.subjects.iter().take(SUBJECTS_SHOWN_MAX).map(subject_row);
-    let subjects = table(&["RATE/s", "OPERATION", "KEY", "SIZE", "ADDRESS", "NODE"], subjects);
+    let rows: Vec<_> = load.subjects.iter().take(SUBJECTS_SHOWN_MAX).map(subject_row).collect();
+    let subjects = screen.table(&["RATE/s", "OPERATION", "KEY", "SIZE", "ADDRESS", "NODE"], &[], &rows);
 
     let address_row = |from: &BusyAddress| vec![estimate(from.requests_per_second), or_none(&from.address)];
     let addresses = load.addresses.iter().take(ADDRESSES_SHOWN_MAX).map(address_row);
@@ -129,7 +129,7 @@ mod tests {
         let mut users: Vec<_> = (0..20).map(user).collect();
         users[19].limit = Some(UserLimit { requests_per_second: 0, remaining_ms: 3_599_001 });
         users[19].nodes_without_limit = vec!["n2".to_owned()];
-        let text = totals_table(&Load { users, ..Load::default() });
+        let text = totals_table(&Load { users, ..Load::default() }, Screen::UNLIMITED);
         let lines: Vec<_> =
             text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect();
         assert_eq!(
@@ -150,9 +150,11 @@ mod tests {
             subjects: vec![SubjectLoad { subject, nodes: Vec::new() }],
             addresses: Vec::new(),
         };
-        for text in
-            [totals_table(&load), tables_of_user("ann", &load), tables_of_user(hostile, &Load::default())]
-        {
+        for text in [
+            totals_table(&load, Screen::UNLIMITED),
+            tables_of_user("ann", &load, Screen::UNLIMITED),
+            tables_of_user(hostile, &Load::default(), Screen::UNLIMITED),
+        ] {
             assert!(text.contains(r"a\u{1b}[2J\n\u{202e}"), "{text}");
         }
     }

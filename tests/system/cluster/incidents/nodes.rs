@@ -5,9 +5,10 @@ use std::time::Duration;
 use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::network::Link;
 use vaylix_testkit::stall::Stall;
-use vaylix_testkit::{ctl, http};
+use vaylix_testkit::{Server, ctl, http, skip};
 
 use super::{LISTENERS, column, with_applications};
+use crate::planned_changes::at_terminal;
 use crate::support::{Cluster, until};
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(100);
@@ -76,4 +77,27 @@ fn a_paused_process_is_named() {
 
         await_note(&cluster, leader, followers[0], "process paused for ");
     });
+}
+
+#[test]
+fn the_live_view_fits_into_80_columns_with_its_notes_and_limits() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let server = Server::start(&[]).unwrap();
+    ctl::run(&server, "user limit vaylix 0 --for 1h").ok();
+    ctl::run(&server, "drain on --yes").ok();
+
+    let terminal = at_terminal(&ctl::admin_address(&server), &["top"]);
+    let mut shown = String::new();
+    until("the limit is shown", || {
+        let line = terminal.next_line().unwrap().expect("it runs");
+        let text = line.split("\u{1b}[K").next().unwrap();
+        assert!(text.len() < 80, "{text}");
+        shown.push_str(text);
+        text.contains("paused for 60 min").then_some(())
+    });
+    for text in ["SYNC-P99", "PAUSE", "draining", "OUT/s"] {
+        assert!(shown.contains(text), "no {text} in {shown}");
+    }
 }
