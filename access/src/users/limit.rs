@@ -7,7 +7,7 @@ use vaylix_proto::{ErrorReply, OperationKind, Text};
 
 use super::Users;
 use crate::core::convert::millis;
-use crate::core::{CallFuture, Caller, Operation, errors};
+use crate::core::{AuditDetails, CallFuture, Caller, Operation, errors};
 
 /// The longest duration of a limit.
 const DAYS_MAX: u64 = 7;
@@ -36,7 +36,10 @@ impl Users {
                 ("requests_per_second", &*per_second),
                 ("duration_ms", &*duration_ms),
             ];
-            let operation = Operation::audited(OperationKind::LimitUser, "user_limit", &details);
+            let mut details = AuditDetails::new("user_limit", &details);
+            // A full disk must not keep an application paused.
+            details.is_deferrable = change.duration.is_zero();
+            let operation = Operation { details: Some(details), ..Operation::new(OperationKind::LimitUser) };
             let mut context = caller.authorize_operation(&operation).await?;
 
             let has_changed = self.change_limit(change).await;

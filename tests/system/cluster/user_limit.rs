@@ -19,11 +19,14 @@ use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, control, ctl, grpc, http, skip};
+use vaylix_testkit::{Mount, Server, control, ctl, grpc, http, skip};
 
 use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
 
 const LISTENERS: [&str; 4] = ["--etcd-port", "0", "--flags-port", "0"];
+
+/// A node then knows as little of earlier changes as after a flood of writes.
+const NO_WATCH_HISTORY: [&str; 2] = ["--watch-history-bytes", "0"];
 
 /// At one request per second, a value of this size takes a minute to pay for.
 const LARGE_BYTES: usize = 1000 * 1024;
@@ -52,7 +55,8 @@ impl App {
         let login = Command::Auth { user: self.name.into(), password: self.token.as_str().into() };
         until("a login", || {
             let mut connection = Connection::open_as(server.address(), &offer).ok()?;
-            connection.call(&login).ok()?.ok().map(|_| connection)
+            let response = connection.call(&login).ok()?;
+            response.is_ok().then_some(connection)
         })
     }
 
@@ -182,7 +186,8 @@ fn a_paused_user_can_use_its_locks_and_do_nothing_else() {
         call(&mut own, &format!("{line} lease {lease}")).unwrap();
     }
     call(&mut own, "set data v").unwrap();
-    let token = control::call(&server, "GET", "/v1/keys", "").1["token"].as_str().unwrap().to_owned();
+    let (_, listing) = control::call(&server, "GET", "/v1/keys", "");
+    let token = listing["token"].as_str().unwrap();
     limit(&server, &shop, 0);
 
     let work = [
@@ -251,7 +256,7 @@ fn a_paused_user_can_use_its_locks_and_do_nothing_else() {
 
 #[test]
 fn a_lock_that_was_deleted_before_the_pause_can_still_be_checked() {
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&NO_WATCH_HISTORY).unwrap();
     let shop = App::create(&server, "shop");
     let mut own = shop.connect(&server);
     call(&mut own, "set older v").unwrap();
@@ -270,7 +275,7 @@ fn a_lock_that_was_deleted_before_the_pause_can_still_be_checked() {
 
 #[test]
 fn a_lock_that_was_broken_before_the_pause_can_be_checked_if_its_lease_has_other_keys() {
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&NO_WATCH_HISTORY).unwrap();
     let shop = App::create(&server, "shop");
     let mut own = shop.connect(&server);
     let lease = grant(&mut own, 600);
@@ -282,6 +287,44 @@ fn a_lock_that_was_broken_before_the_pause_can_be_checked_if_its_lease_has_other
 
     assert_eq!(call(&mut own, "show key a"), Ok(Reply::NotFound));
     assert!(is_limited(&mut own, "show key missing"));
+}
+
+#[test]
+fn every_node_lets_a_paused_holder_check_the_locks_that_a_lease_with_other_keys_has_lost() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = cluster.server(cluster.leader()).unwrap();
+    let shop = App::create(leader, "shop");
+    let pay = App::create(leader, "pay");
+    let mut own = shop.connect(leader);
+    let mut other = pay.connect(leader);
+    let lease = grant(&mut own, 600);
+    let foreign = grant(&mut other, 600);
+    for line in ["lock deleted", "lock passed", "lock broken", "set address v"] {
+        call(&mut own, &format!("{line} lease {lease}")).unwrap();
+    }
+    for line in ["lock passed", "lock theirs"] {
+        call(&mut other, &format!("{line} lease {foreign}")).unwrap();
+    }
+
+    call(&mut other, "del deleted passed theirs").unwrap();
+    // The node reads its history in several steps.
+    let later_keys: String = (0..200).map(|number| format!(" k{number} v")).collect();
+    for _ in 0..3 {
+        call(&mut other, &format!("mset{later_keys}")).unwrap();
+    }
+    ctl::run(leader, "lock break broken --yes").ok();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    limit(leader, &shop, 0);
+
+    for node in 0..3 {
+        let mut session = shop.connect(cluster.server(node).unwrap());
+        for key in ["deleted", "passed", "broken"] {
+            assert!(call(&mut session, &format!("show key {key}")).is_ok(), "{key} at node {node}");
+        }
+        for key in ["theirs", "missing", "k0"] {
+            assert!(is_limited(&mut session, &format!("show key {key}")), "{key} at node {node}");
+        }
+    }
 }
 
 #[test]
@@ -298,7 +341,8 @@ fn a_paused_etcd_client_can_use_its_locks_and_do_nothing_else() {
 
     let key = |name: &str| json!({ "key": base64(name) });
     let folder = |name: &str, limit: u64| {
-        let (first, end) = (base64(&format!("{name}/")), base64(&format!("{name}0")));
+        let first = base64(&format!("{name}/"));
+        let end = base64(&format!("{name}0"));
         json!({ "key": first, "range_end": end, "limit": limit, "sort_target": "CREATE", "sort_order": "DESCEND" })
     };
     let if_held = |step: Value| {
@@ -399,7 +443,8 @@ fn waiting_calls_delay_neither_a_renewal_nor_another_user_on_their_connection() 
             put(&pay).await.unwrap();
         });
         post(&server, "/v1/users/shop/limit", &json!({}));
-        runtime.block_on(calls.join_all()).iter().all(Result::is_ok).then_some(())
+        let outcomes = runtime.block_on(calls.join_all());
+        outcomes.iter().all(Result::is_ok).then_some(())
     });
 }
 
@@ -407,7 +452,8 @@ fn waiting_calls_delay_neither_a_renewal_nor_another_user_on_their_connection() 
 fn large_messages_cost_more_and_only_the_node_of_the_client_charges() {
     let cluster = Cluster::start(3, &LISTENERS);
     let (leader, followers) = cluster.roles();
-    let [leader, follower] = [leader, followers[0]].map(|node| cluster.server(node).unwrap());
+    let leader = cluster.server(leader).unwrap();
+    let follower = cluster.server(followers[0]).unwrap();
     let shop = App::create(leader, "shop");
     let large = "x".repeat(LARGE_BYTES);
     let mut at_leader = shop.connect(leader);
@@ -419,7 +465,10 @@ fn large_messages_cost_more_and_only_the_node_of_the_client_charges() {
     assert!(!is_limited(&mut at_leader, "get k") && !is_limited(&mut at_leader, "get k"));
     let requests: [(&str, &dyn Fn()); 7] = [
         ("GET", &|| drop(call(&mut shop.connect(leader), "get large").unwrap())),
-        ("SET", &|| drop(shop.connect(leader).call(&set_command("large", large.clone())).unwrap().unwrap())),
+        ("SET", &|| {
+            let mut writer = shop.connect(leader);
+            writer.call(&set_command("large", large.clone())).unwrap().unwrap();
+        }),
         ("WATCH", &|| {
             let mut watcher = shop.connect(leader);
             call(&mut watcher, "watch *").unwrap();
@@ -468,13 +517,17 @@ fn a_paused_rust_client_keeps_its_locks_through_a_failover_and_notices_a_break()
     let shop = App::create(cluster.server(leader).unwrap(), "shop");
     let pay = App::create(cluster.server(leader).unwrap(), "pay");
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let [db, other] =
-        [&shop, &pay].map(|app| runtime.block_on(vaylix_client::connect(&app.url(&cluster))).unwrap());
-    let (broken, released, mut watch) = runtime.block_on(async {
+    let db = runtime.block_on(vaylix_client::connect(&shop.url(&cluster))).unwrap();
+    let other = runtime.block_on(vaylix_client::connect(&pay.url(&cluster))).unwrap();
+
+    let mut watch = runtime.block_on(async {
         let mut watch = db.watch_matching("news");
         watch.next().await.unwrap();
-        (db.lock("broken").ttl(TTL).await.unwrap(), db.lock("released").ttl(TTL).await.unwrap(), watch)
+        watch
     });
+    let lock = |key: &'static str| runtime.block_on(async { db.lock(key).ttl(TTL).await }).unwrap();
+    let broken = lock("broken");
+    let released = lock("released");
     let waiter = runtime.spawn(other.lock("broken").into_future());
 
     limit(cluster.server(leader).unwrap(), &shop, 0);
@@ -550,6 +603,37 @@ fn a_paused_administrator_lifts_the_limit_without_a_quorum() {
 }
 
 #[test]
+fn a_node_that_cannot_write_its_audit_log_lifts_a_limit_and_logs_that_later() {
+    let Some(mount) = Mount::new(1) else { return };
+    let log = mount.data_dir().with_extension("log");
+    let server = Server::start(&["--audit-log-path", log.to_str().unwrap(), "--audit-commands"]).unwrap();
+    let shop = App::create(&server, "shop");
+    let created = post(&server, "/v1/tokens", &json!({ "user": "vaylix" }));
+    let admin = App { name: "vaylix", token: created["token"].as_str().unwrap().to_owned() };
+    let mut session = shop.connect(&server);
+    limit(&server, &shop, 0);
+
+    mount.fill();
+    until("the audit log fails", || {
+        call(&mut session, "ping").unwrap();
+        let probe = http::get(control::admin_address(&server), "/readyz").unwrap().text();
+        probe.contains("audit-log failed").then_some(())
+    });
+    let path = "/v1/users/shop/limit";
+    assert_ne!(admin.control(&server, "POST", path, r#"{"requestsPerSecond":9,"durationMs":60000}"#), 200);
+    assert_ne!(shop.control(&server, "POST", path, "{}"), 200);
+    assert!(is_limited(&mut session, "get k"));
+    assert_eq!(admin.control(&server, "POST", path, "{}"), 200);
+    assert_eq!(call(&mut session, "get k"), Ok(Reply::NotFound));
+
+    mount.free();
+    until("the event is written", || {
+        let events = std::fs::read_to_string(&log).unwrap();
+        events.contains(r#""requests_per_second":"off""#).then_some(())
+    });
+}
+
+#[test]
 fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
     let Some(releases) = std::env::var_os("VAYLIX_RELEASED_PROGRAMS") else {
         return skip::report("VAYLIX_RELEASED_PROGRAMS is missing");
@@ -583,7 +667,8 @@ fn the_output_names_a_member_of_release_0_18_and_its_client_notices_a_break() {
     let _open_input = holder.take_stdin();
 
     let reason = format!("node {} is missing: it runs release 0.18 or earlier", node_name(old));
-    ctl::run(server, "user limit shop 0 --for 1h").fails(3, &[&reason]);
+    let old_first = [cluster.server(old).unwrap(), server].map(ctl::admin_address).join(",");
+    ctl::ctl(&old_first, &["user", "limit", "shop", "0", "--for", "1h"]).fails(3, &[&reason]);
     ctl::run(cluster.server(old).unwrap(), "user limit shop off").failed(1, "earlier release");
     assert!(is_limited(&mut shop.connect(server), "set k v"));
     call(&mut at_old, "set k v").unwrap();

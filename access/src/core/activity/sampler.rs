@@ -41,7 +41,8 @@ impl Sampler {
     pub(super) fn count(&self) -> Option<u64> {
         let number = self.count.fetch_add(1, Relaxed);
         let threshold = self.threshold.load(Relaxed);
-        (number.wrapping_mul(GOLDEN_RATIO) <= threshold).then(|| self.choose(threshold))
+        let fraction = number.wrapping_mul(GOLDEN_RATIO);
+        if fraction <= threshold { Some(self.choose(threshold)) } else { None }
     }
 
     #[cold]
@@ -76,10 +77,12 @@ pub(super) fn adapt<'a>(samplers: impl Iterator<Item = &'a Sampler>) {
     let expected_permille = |weight_min| -> u64 {
         counted.iter().map(|(_, count)| count * 1000 / weight_of(*count, weight_min)).sum()
     };
+
     let mut weight_min = 1;
     while expected_permille(weight_min) > SAMPLES_PER_NODE * 1000 {
         weight_min *= 2;
     }
+
     for (sampler, count) in counted {
         sampler.count_before.fetch_add(count, Relaxed);
         sampler.chosen.store(0, Relaxed);
@@ -118,7 +121,10 @@ mod tests {
             let mut samples = vec![0; len];
             for period in 0..=10 {
                 for position in (0..len).cycle().take(1000 * len) {
-                    samples[position] += usize::from(sampler.count().is_some() && period > 0);
+                    let is_chosen = sampler.count().is_some();
+                    if is_chosen && period > 0 {
+                        samples[position] += 1;
+                    }
                 }
                 adapt([&sampler].into_iter());
             }
@@ -130,10 +136,12 @@ mod tests {
     fn many_quiet_users_share_the_samples_of_the_node_and_leave_a_flood_its_own() {
         let samplers: Vec<_> = (0..2000).map(|_| Sampler::default()).collect();
         let (flood, quiet) = samplers.split_first().unwrap();
-        let (mut of_flood, mut of_quiet) = (0, 0);
+        let mut of_flood = 0;
+        let mut of_quiet = 0;
         for period in 0..=10 {
             if period == 1 {
-                (of_flood, of_quiet) = (0, 0);
+                of_flood = 0;
+                of_quiet = 0;
             }
             of_flood += weights(flood, 10_000).len() as u64;
             of_quiet += quiet.iter().map(|sampler| weights(sampler, 10).len() as u64).sum::<u64>();

@@ -12,8 +12,14 @@ use crate::core::Keys;
 use crate::core::latency::RequestClass;
 
 fn sample(keys: Keys<'_>, kind: SampleKind, weight: u64) -> Sample {
-    let (user, operation) = ("shop".into(), "GET".into());
-    Sample { user, address: [10, 0, 0, 1].into(), operation, subject: Subject::of(Some(keys)), kind, weight }
+    Sample {
+        user: "shop".into(),
+        address: [10, 0, 0, 1].into(),
+        operation: "GET".into(),
+        subject: Subject::of(Some(keys)),
+        kind,
+        weight,
+    }
 }
 
 fn read(key: &str) -> Sample {

@@ -18,6 +18,9 @@ pub(crate) struct AuditDetails {
     pub(crate) details: Vec<(&'static str, Text)>,
     /// Further details, which may take several events.
     pub(crate) named: NamedKeys,
+    /// Whether the request also runs while the log cannot be written. Its event then waits in the queue, or is
+    /// only counted if the queue is full.
+    pub(crate) is_deferrable: bool,
 }
 
 impl AuditDetails {
@@ -113,7 +116,7 @@ impl AuditDetails {
 
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
         let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
-        Self { event_type, details, named: NamedKeys::default() }
+        Self { event_type, details, named: NamedKeys::default(), is_deferrable: false }
     }
 
     /// The details of an operation that has ended a lease with these keys.

@@ -6,7 +6,7 @@ use vaylix_policy::AuditedPrefixes;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::table::Class;
-use vaylix_proto::{Code, ErrorReply, OperationKind, Reply};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
 use super::{AuditOperation, ClientInfo, Entry, finish};
 use crate::core::audit::named_keys::NamedKeys;
@@ -62,17 +62,9 @@ impl Entry {
         if !self.is_described() && !recorder.audit.settings().commands && refusal.is_none() {
             return;
         }
-        let (user, token) = self.client.names();
-        let header = EventHeader {
-            connection_id: self.client.connection.id,
-            peer: Some(self.client.connection.peer),
-            username: user.as_deref(),
-            token: token.as_deref(),
-            request_id: self.id,
-            opcode: self.operation.name(),
-            status: self.status(result),
-            latency,
-        };
+        let names = self.client.names();
+        let header =
+            self.client.event_header(&names, self.id, self.operation.name(), self.status(result), latency);
         let reservation = self.reservation.take();
         let mut events = Events { audit: &recorder.audit, header, now_ms: now_ms(), code, reservation };
         match refusal.zip(result.as_ref().err()) {
@@ -242,17 +234,8 @@ impl ClientInfo {
         threshold: Duration,
     ) {
         self.recorder.counters.increment(Metric::SlowCommands);
-        let (user, token) = self.names();
-        let header = EventHeader {
-            connection_id: self.connection.id,
-            peer: Some(self.connection.peer),
-            username: user.as_deref(),
-            token: token.as_deref(),
-            request_id: id,
-            opcode,
-            status,
-            latency,
-        };
+        let names = self.names();
+        let header = self.event_header(&names, id, opcode, status, latency);
         if !self.recorder.audit.admit_event(SuppressionKind::Slow, &header) {
             return;
         }
@@ -288,18 +271,30 @@ impl ClientInfo {
         event_type: &str,
         details: &[(&str, &str)],
     ) {
-        let (user, token) = self.names();
-        let header = EventHeader {
+        let names = self.names();
+        let header = self.event_header(&names, id, operation.name(), "ok", Duration::ZERO);
+        let event = Event::new(now_ms(), &header, None, event_type, details);
+        self.recorder.audit.write(event, None, SuppressionKind::Command);
+    }
+
+    /// The header of a request's events. It borrows the user and the token from [`names`](Self::names).
+    fn event_header<'a>(
+        &self,
+        (user, token): &'a (Option<Text>, Option<Text>),
+        request_id: RequestId,
+        opcode: &'a str,
+        status: &'static str,
+        latency: Duration,
+    ) -> EventHeader<'a> {
+        EventHeader {
             connection_id: self.connection.id,
             peer: Some(self.connection.peer),
             username: user.as_deref(),
             token: token.as_deref(),
-            request_id: id,
-            opcode: operation.name(),
-            status: "ok",
-            latency: Duration::ZERO,
-        };
-        let event = Event::new(now_ms(), &header, None, event_type, details);
-        self.recorder.audit.write(event, None, SuppressionKind::Command);
+            request_id,
+            opcode,
+            status,
+            latency,
+        }
     }
 }

@@ -704,7 +704,8 @@ impl RequestContext {
         let mut reservation = pin!(audit.reserve(entry.events_max()));
         loop {
             if audit.is_failing() {
-                if !entry.is_always_audited() {
+                let is_deferrable = entry.audit_details.as_ref().is_some_and(|details| details.is_deferrable);
+                if is_deferrable || !entry.is_always_audited() {
                     // The event is counted when the request is answered.
                     return Ok(());
                 }

@@ -2,7 +2,7 @@
 //!
 //! A holder notices `lock break` by reading the key, which by then is missing or belongs to someone else. The
 //! current state cannot tell that read from any other. So each node scans the user's leases while the limit
-//! lasts, and remembers their keys.
+//! lasts, and remembers their keys. The watch history has the keys that they have lost before.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vaylix_engine::state::{StateView, lock_of};
+use vaylix_engine::state::{Event, History, StateView, lock_of};
 use vaylix_proto::{ErrorReply, Text};
 
 use crate::core::Gateway;
@@ -31,6 +31,12 @@ const CHECKS_PER_SCAN: usize = 2;
 /// The broken locks that a node remembers, of all users.
 const BREAKS_MAX: usize = 1024;
 
+/// The keys that are taken from the watch history when a limit begins.
+const LOST_KEYS_MAX: usize = HOLDINGS_MAX / 4;
+
+/// Writes wait while so many events of the watch history are read.
+const EVENTS_PER_READ: usize = 256;
+
 /// Only hashes are kept, because keys can be long.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
@@ -44,7 +50,8 @@ pub(super) enum Holding<'k> {
     SmallLease(u64),
 }
 
-/// The locks that this node has broken last, as hash and lease. A limit may begin before the holder's next check.
+/// The locks that this node has broken last, as hash and lease. A limit may begin before the holder's next check,
+/// and after a flood of writes has displaced the break from the watch history.
 #[derive(Default)]
 pub(super) struct Breaks(VecDeque<(u64, u64)>);
 
@@ -120,6 +127,50 @@ impl Holdings {
         *checks_left -= 1;
         true
     }
+}
+
+/// Like [`scan`], and also finds the keys that the leases have lost before the limit.
+pub(super) async fn first_scan(gateway: &Gateway, user: Text) -> Result<Scan, ErrorReply> {
+    let mut scan = scan(gateway, user).await?;
+    if scan.leases.is_empty() {
+        return Ok(scan);
+    }
+
+    let reader = gateway.reader.clone();
+    let complete = move || {
+        scan.found.extend(lost_keys(reader.history(), &scan.leases));
+        scan
+    };
+    gateway.long_reads.run(complete).await
+}
+
+/// The hashes of the keys that these leases have lost most recently, each with its lease. `leases` is sorted.
+fn lost_keys(history: &History, leases: &[u64]) -> HashMap<u64, u64> {
+    let event_count = history.extent().event_count;
+    let end = history.end().position;
+    let first = end.saturating_sub(event_count as u64);
+
+    let mut lost = HashMap::new();
+    for offset in (0..event_count).step_by(EVENTS_PER_READ).rev() {
+        let read = history.read(first + offset as u64, EVENTS_PER_READ, |event| {
+            if let Some(lease) = losing_lease(event).filter(|lease| leases.binary_search(lease).is_ok()) {
+                lost.insert(HASHER.hash_one(Holding::Key(event.key_bytes())), lease);
+            }
+            true
+        });
+        // An error means that newer events have displaced these.
+        if read.is_err() || lost.len() >= LOST_KEYS_MAX {
+            break;
+        }
+    }
+    lost
+}
+
+/// The lease that had the key before this event, and does not have it afterwards.
+fn losing_lease(event: &Event) -> Option<u64> {
+    let before = event.previous.as_ref()?.lease()?;
+    let after = event.current.as_ref().and_then(|entry| entry.lease());
+    (after != Some(before)).then_some(before.get())
 }
 
 /// Scans the leases of a user, off the threads that serve connections.

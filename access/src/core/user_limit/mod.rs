@@ -237,7 +237,7 @@ impl Gateway {
     ) -> Result<(), ErrorReply> {
         // The exemptions must be known before the first refusal.
         let mut holdings = Holdings::default();
-        holdings.update(holdings::scan(self, user.clone()).await?, Instant::now());
+        holdings.update(holdings::first_scan(self, user.clone()).await?, Instant::now());
 
         let allowance = Allowance::new(per_second, duration, Instant::now());
         self.user_limits.change(|by_user| {
