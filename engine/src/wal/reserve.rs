@@ -14,7 +14,7 @@
 //! In addition, a file `wal/reserve.tmp` of twice the reserve is kept. It is deleted when an essential write (the vote,
 //! the purge marker, the manifest, a snapshot, the next segment) finds the disk full, and created again when there is
 //! space; until then no space is allocated for ordinary writes, because they would take what was released for essential
-//! ones. The file outlasts a stop, so that the next start finds space.
+//! ones.
 //!
 //! A follower writes what its leader has written, whether or not it was promised space, and may use up all of that. So the
 //! purge marker has 16 KiB of its own, in `wal/purge.tmp`: the log can always be purged, which frees space.
@@ -92,7 +92,7 @@ impl ReserveFile {
         self.create_with_size(self.bytes)
     }
 
-    /// The same for a start or a stop, which also accept less space.
+    /// The same for a start, which also accepts less space.
     pub(super) fn create_any_size(&self) {
         let less = START_BYTES.into_iter().filter(|bytes| *bytes < self.bytes);
         let created =

@@ -253,11 +253,8 @@ impl Writer {
             closed => closed,
         };
         self.dir.disk().clear_reserves();
+        self.reserve.remove();
         self.purge_reserve.remove();
-        // Other programs may take all free space until the next start, which needs some for its first segment.
-        if self.reserve.is_missing() {
-            self.reserve.create_any_size();
-        }
         if let Err(error) = closed {
             self.fail(&error);
         }

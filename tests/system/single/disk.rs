@@ -239,23 +239,6 @@ fn on_a_full_disk_reads_and_deletes_work_and_writes_resume_with_free_space() {
     assert!(server.stop("TERM").unwrap().success());
 }
 
-#[test]
-fn a_server_starts_although_the_disk_has_filled_up_since_its_stop() {
-    let Some(mount) = Mount::new(32) else { return };
-    let mut server = Server::start_in(&mount.data_dir(), &[]).unwrap();
-    put(&mut Connection::login(server.address()).unwrap(), "kept", 7).unwrap();
-
-    // The disk is already full at the second stop.
-    for _ in 0..2 {
-        assert!(server.stop("TERM").unwrap().success());
-        mount.fill();
-        server.restart().unwrap();
-        let mut connection = Connection::login(server.address()).unwrap();
-        assert_eq!(get(&mut connection, "kept"), Some(value(7)));
-        fill_disk(&mount, &mut connection, 0);
-    }
-}
-
 /// Writes the values with these numbers to `keys` keys in turn, and repeats those that are refused.
 fn overwrite(server: &Server, keys: u64, numbers: Range<u64>) {
     let mut connection = Connection::login(server.address()).unwrap();
