@@ -216,7 +216,7 @@ impl Reader<'_> {
 
     fn grants(&mut self, role: &str, permission: Permission, field: &Member) -> Result<(), String> {
         for pattern in texts(field)? {
-            self.warn_of(field, slips::joined_items(&pattern));
+            self.warn_of(field, &pattern, slips::joined_items);
             if let Some(warning) = grant_warning(permission.name(), &pattern) {
                 self.warn(field, &warning);
             }
@@ -271,8 +271,8 @@ impl Reader<'_> {
         if let Some(field) = fields.member("secrets") {
             let (_, listed) = split_usual(prefix, &settings.secrets);
             for pattern in listed {
-                self.warn_of(field, slips::joined_items(pattern));
-                self.warn_of(field, slips::negation(pattern));
+                self.warn_of(field, pattern, slips::joined_items);
+                self.warn_of(field, pattern, slips::negation);
             }
         }
         if let Some(field) = fields.member("flags")
@@ -306,8 +306,8 @@ impl Reader<'_> {
     fn owned_texts(&mut self, field: &Member) -> Result<Vec<String>, String> {
         let texts = texts(field)?;
         for text in &texts {
-            self.warn_of(field, slips::joined_items(text));
-            self.warn_of(field, slips::negation(text));
+            self.warn_of(field, text, slips::joined_items);
+            self.warn_of(field, text, slips::negation);
         }
         Ok(texts)
     }
@@ -340,9 +340,10 @@ impl Reader<'_> {
         self.files.warnings.push(format!("{}: {warning}", self.place(member)));
     }
 
-    fn warn_of(&mut self, member: &Member, slip: Option<&str>) {
-        if let Some(slip) = slip {
-            self.warn(member, slip);
+    /// The warning quotes the item, because only the line of its list is known.
+    fn warn_of(&mut self, list: &Member, item: &str, find_slip: fn(&str) -> Option<&'static str>) {
+        if let Some(slip) = find_slip(item) {
+            self.warn(list, &format!("{slip}: {item:?}"));
         }
     }
 

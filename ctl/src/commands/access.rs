@@ -217,13 +217,14 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
     let (GrantVerb::Add(of) | GrantVerb::Remove(of)) = verb;
     let GrantOf { permission, pattern, role } = of;
     let grant = Some(Grant { permission: permission.clone(), pattern: pattern.clone() });
+    let shown_grant = escaped(&format!("{permission} on {pattern}"));
     match verb {
         GrantVerb::Add(_) => {
             super::key_name::warn_of_escapes(pattern)?;
             let message = GrantPermissionRequest { role: role.clone(), grant };
-            session.change(message, &format!("role {role} has {permission} on {pattern}")).await?;
+            session.change(message, &format!("role {role} has {shown_grant}")).await?;
             let warning = grant_warning(permission, pattern);
-            Ok(warning.map_or(Ok(()), |warning| print_status(&format!("warning: {warning}")))?)
+            Ok(warning.map_or(Ok(()), |warning| print_status(&format!("warning: {}", escaped(&warning))))?)
         }
         GrantVerb::Remove(_) => {
             let all = session.client.list(|page| ListRolesRequest { page }, |all| &mut all.next_token).await;
@@ -238,8 +239,8 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
                 grant.permission.eq_ignore_ascii_case(permission) && grant.pattern == *pattern
             });
             let text = match removed.is_empty() {
-                true => format!("nothing was removed: role {role} has no grant of {permission} on {pattern}"),
-                false => format!("role {role} no longer has {permission} on {pattern}"),
+                true => format!("nothing was removed: role {role} has no grant of {shown_grant}"),
+                false => format!("role {role} no longer has {shown_grant}"),
             };
             let plan =
                 PlanRevocationRequest { role: role.clone(), grant: grant.clone(), ..Default::default() };

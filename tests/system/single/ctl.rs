@@ -104,8 +104,9 @@ fn an_answer_says_what_has_happened() {
     );
     says("grant remove READ app/* r", "role r no longer has READ on app/*\n");
     ctl(&at, &["grant", "remove", "read", "app/*", "r", "--json"]).failed(0, "nothing was removed");
-    ctl(&at, &["grant", "add", "write", "a\u{1b}[2J*", "r"]).ok();
+    says("grant add write a\u{1b}[2J* r", "role r has write on a\\u{1b}[2J*\n");
     ctl(&at, &["grant", "remove", "write", "b*", "r"]).failed(0, r"still has write on a\u{1b}[2J*");
+    says("grant remove write a\u{1b}[2J* r", "role r no longer has write on a\\u{1b}[2J*\n");
     ctl(&at, &["grant", "add", "read", "app/", "r"]).failed(0, "use app/*");
     ctl(&at, &["grant", "add", "backup", "app/*", "r"]).failed(0, "allows nothing");
     says("role revoke vaylix r", "nothing was removed: user vaylix did not have role r\n");

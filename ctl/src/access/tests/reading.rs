@@ -95,6 +95,7 @@ fn a_likely_slip_has_a_warning_with_its_line() {
         ("prefixes:\n  a/: {flags: false}", "line 2: `flags` is the name of a flag set"),
         ("owns:\n  names: [a.*\n    b.*]", "line 2: an item contains a space"),
         ("owns:\n  names: ['!a.boss']", "line 2: a leading ! excludes nothing"),
+        ("roles:\n  r:\n    read:\n      - a/*\n      - my docs/*", r#"indented too far: "my docs/*""#),
         (&rule("environment=prod repository_id=7"), "line 2: a value contains a space and NAME="),
         (&rule("ref=main, ref=release"), "line 2: a token must satisfy all conditions"),
         (&rule("ref!=main"), "line 2: a condition cannot be negated"),
