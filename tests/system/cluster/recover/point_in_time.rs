@@ -2,12 +2,13 @@
 
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::Server;
+use vaylix_testkit::noise::noise;
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::wire::{self, set_command};
 
 use super::steps::{
-    REFUSED, SMALL_SEGMENTS, assert_contains, command_in, expect_one_cluster, last_change, now, old_files,
-    recover, replaced_count, start, write,
+    REFUSED, SMALL_SEGMENTS, assert_contains, command_in, expect_one_cluster, last_change, lose_disks, now,
+    old_files, recover, replaced_count, start, write,
 };
 use crate::support::{TIMEOUT, until};
 use crate::upstream::await_value;
@@ -75,6 +76,36 @@ fn undoing_a_recovery_under_writes_brings_back_every_acknowledged_write() {
         let restored: u64 = str::from_utf8(&value).unwrap().parse().unwrap();
         assert!(restored >= acknowledged, "round {round}: {restored} of {acknowledged} writes\n{output}");
     }
+}
+
+#[test]
+fn the_history_outlasts_the_replacement_of_every_node() {
+    let mut cluster = start(3, &[]);
+    write(&cluster, b"good");
+    let arguments = format!("--at {} --yes", last_change(&cluster));
+    write(&cluster, b"mistake");
+
+    for replaced in 0..3 {
+        cluster.promote((replaced + 1) % 3, TIMEOUT).unwrap();
+        // The leader gets a snapshot that covers whole segments. If it sent that, the new node would lack the history.
+        for seed in 0..40 {
+            cluster.set("filler", &noise(200_000, seed));
+        }
+        cluster.call_leader(&Command::Save);
+        let name = cluster.nodes[replaced].name.clone();
+        let former = until("its ID", || cluster.id_of(&name));
+        lose_disks(&mut cluster, &[replaced]);
+        until("it has a vote again", || {
+            let seen = cluster.nodes[cluster.find_leader()?].entries(&Command::ShowCluster);
+            let has_vote =
+                seen.get("member_count")? == "3" && seen.get(&format!("member.{name}.voter"))? == "true";
+            (has_vote && cluster.id_of(&name)? != former).then_some(())
+        });
+        cluster.expect_everywhere("k", b"mistake");
+    }
+
+    recover(&cluster.nodes[0], &arguments).ok();
+    expect_one_cluster(&cluster, b"good");
 }
 
 #[test]
