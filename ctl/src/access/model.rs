@@ -7,6 +7,7 @@ use serde::Serialize;
 use vaylix_proto::Permission;
 use vaylix_rules::glob::Pattern;
 
+use super::resets::Aliases;
 use crate::render::escaped;
 
 /// The pattern that matches everything.
@@ -149,8 +150,12 @@ impl Rule {
 
     /// Whether a token may satisfy both rules.
     pub(super) fn may_overlap(&self, other: &Self) -> bool {
-        let is_excluded = |own: &Condition| other.conditions.iter().any(|condition| own.excludes(condition));
-        self.issuer == other.issuer && !self.conditions.iter().any(is_excluded)
+        self.issuer == other.issuer && !self.excludes(other)
+    }
+
+    /// Whether no token satisfies the conditions of both rules.
+    pub(super) fn excludes(&self, other: &Self) -> bool {
+        self.conditions.iter().any(|own| other.conditions.iter().any(|condition| own.excludes(condition)))
     }
 }
 
@@ -350,6 +355,8 @@ pub(crate) struct State {
     pub(crate) rules: BTreeMap<Link, StoredRule>,
     /// Whether a node may run a release before 0.19, in which a new trust rule inherits no reset.
     pub(crate) may_not_inherit_resets: bool,
+    /// Empty unless a rule was reset, and the login may list the issuers.
+    pub(crate) aliases: Aliases,
 }
 
 impl State {

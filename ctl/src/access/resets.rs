@@ -9,20 +9,54 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::listed;
-use super::model::{Access, Link, State, StoredRule};
+use super::model::{Access, Link, Rule, State, StoredRule};
 use crate::render::time::timestamp;
 
 /// The trust rules of a cluster.
 pub(crate) type Rules = BTreeMap<Link, StoredRule>;
 
+/// The pairs of issuer names under which the same JWT can be valid, in both orders.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Aliases(pub(crate) BTreeSet<(String, String)>);
+
+impl Aliases {
+    fn are_same(&self, issuer: &str, other: &str) -> bool {
+        issuer == other || self.0.contains(&(issuer.to_owned(), other.to_owned()))
+    }
+}
+
+/// The warning for the reset of one rule, if other rules may still accept its JWTs.
+pub(crate) fn overlaps(rules: &Rules, id: &str, aliases: &Aliases) -> Option<String> {
+    let (link, _) = rules.iter().find(|(_, stored)| stored.id == id)?;
+    let (_, reset) = link.program_rule()?;
+    let overlaps = |other: &Rule| aliases.are_same(&reset.issuer, &other.issuer) && !reset.excludes(other);
+    let others: BTreeSet<_> = rules
+        .iter()
+        .filter(|(link, stored)| {
+            stored.id != id && link.program_rule().is_some_and(|(_, rule)| overlaps(rule))
+        })
+        .map(|(_, stored)| &stored.id)
+        .collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "the reset does not apply to other rules that may accept the same JWTs: {}; reset those that match a \
+             stolen JWT too",
+            listed(&others)
+        )
+    })
+}
+
 /// The warnings for a change of the rules.
-pub(crate) fn losses(before: &Rules, after: &Rules) -> Vec<String> {
+pub(crate) fn losses(before: &Rules, after: &Rules, aliases: &Aliases) -> Vec<String> {
     let present = latest(before);
     let kept = latest(after);
     let mut warnings = Vec::new();
 
     for (&(issuer, user), &reset_at_ms) in &present {
-        if kept.get(&(issuer, user)).is_none_or(|kept_ms| *kept_ms < reset_at_ms) {
+        let keeps = |(&(kept_issuer, kept_user), &kept_ms): (&(&str, &str), &u64)| {
+            kept_user == user && kept_ms >= reset_at_ms && aliases.are_same(issuer, kept_issuer)
+        };
+        if !kept.iter().any(keeps) {
             warnings.push(format!(
                 "the reset of {} for user {user} is lost; a new rule for {issuer} can accept the JWTs that it has \
                  ended, unless you run `vaylixctl trust reset` for that rule too",
@@ -74,7 +108,7 @@ pub(crate) fn at_risk(present: &Rules) -> Vec<String> {
 /// The warnings for a plan.
 pub(super) fn warnings(state: &State, after: &Access) -> Vec<String> {
     let rules = rules_after(state, after);
-    let mut warnings = losses(&state.rules, &rules);
+    let mut warnings = losses(&state.rules, &rules, &state.aliases);
 
     // An edited rule can inherit the later reset of another rule, and then refuses healthy programs.
     let mut added = rules;

@@ -10,7 +10,7 @@ use crate::access::file::Files;
 use crate::access::model::{FlagSet, Grant, History, Link, Object, Settings, State};
 use crate::access::plan::Pruning;
 use crate::commands::Session;
-use crate::commands::identity::resets::stored_rule;
+use crate::commands::identity::resets::{aliases, stored_rule};
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::password::{is_jwt, is_token};
@@ -43,6 +43,9 @@ pub(super) async fn read(session: &mut Session, pruning: Pruning) -> Result<(Sta
             )));
         }
         added => added?,
+    }
+    if caller.has(Permission::Admin) && state.rules.values().any(|rule| rule.reset_at_ms > 0) {
+        state.aliases = aliases(client).await?;
     }
     if pruning.prune {
         state.empty_prefixes = empty_prefixes(client, &state).await?;

@@ -26,9 +26,8 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &IssuerVerb) ->
             let effect = format!(
                 "issuer {name} and its trust rules will be deleted, and their logins will be terminated"
             );
-            resets::warn_of_removal(&resets::visible_rules(&mut session).await?, |rule| {
-                rule.issuer == *name
-            })?;
+            let rules = resets::visible_rules(&mut session).await?;
+            resets::warn_of_removal(&mut session.client, &rules, |rule| rule.issuer == *name).await?;
             session.confirm(&effect, &format!("Delete issuer {name}")).await?;
             session
                 .change(DeleteIssuerRequest { name: name.clone() }, &format!("issuer {name} deleted"))

@@ -1,11 +1,12 @@
-//! Warns when a single command loses the reset of a trust rule. [`crate::access::resets`] has the rules.
+//! Warns when a single command loses the reset of a trust rule, or leaves a way around it. [`crate::access::resets`] has the rules.
 
-use vaylix_admin_proto::v1::{ClaimCondition, ListTrustRulesRequest, TrustRule};
+use vaylix_admin_proto::v1::{ClaimCondition, Issuer, ListIssuersRequest, ListTrustRulesRequest, TrustRule};
 use vaylix_proto::Code;
 
 use crate::access::model::{Condition, Link, Object, Rule, StoredRule};
-use crate::access::resets::{Rules, at_risk, losses};
+use crate::access::resets::{Aliases, Rules, at_risk, losses, overlaps};
 use crate::commands::Session;
+use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::output::print_status;
 use crate::render::escaped;
@@ -21,28 +22,58 @@ pub(in crate::commands) async fn visible_rules(session: &mut Session) -> Result<
     }
 }
 
+/// The issuers that have the same URL and a common key ID; none if the login may not list them.
+pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases, Error> {
+    let issuers = match client.call(Kind::READ, ListIssuersRequest {}).await {
+        Ok(all) => all.issuers,
+        Err(error) if error.is(Code::PermissionDenied) || error.is(Code::UnsupportedRemoteCommand) => {
+            Vec::new()
+        }
+        Err(error) => return Err(error),
+    };
+    let mut aliases = Aliases::default();
+    for issuer in &issuers {
+        let is_alias = |other: &&Issuer| {
+            other.url == issuer.url && other.key_ids.iter().any(|id| issuer.key_ids.contains(id))
+        };
+        aliases
+            .0
+            .extend(issuers.iter().filter(is_alias).map(|other| (issuer.name.clone(), other.name.clone())));
+    }
+    Ok(aliases)
+}
+
 /// Call it before the rules are removed.
-pub(in crate::commands) fn warn_of_removal(
+pub(in crate::commands) async fn warn_of_removal(
+    client: &mut Client,
     present: &[TrustRule],
     is_removed: impl Fn(&TrustRule) -> bool,
 ) -> Result<(), Error> {
-    warn(present, present.iter().filter(|rule| !is_removed(rule)))
+    let (removed, kept): (Vec<_>, Vec<_>) = present.iter().partition(|rule| is_removed(rule));
+    // A denied request is an audit event, so the issuers are listed only if a kept rule may store a removed reset.
+    let may_stay =
+        |rule: &&TrustRule| rule.reset_at_ms > 0 && kept.iter().any(|other| other.user == rule.user);
+    let aliases = if removed.iter().any(may_stay) { aliases(client).await? } else { Aliases::default() };
+    print(&losses(&stored_rules(present), &stored_rules(kept), &aliases))
+}
+
+/// Names the other rules that may accept the JWTs of a rule that is about to be reset.
+pub(super) async fn warn_of_overlaps(client: &mut Client, all: &[TrustRule], id: &str) -> Result<(), Error> {
+    print(overlaps(&stored_rules(all), id, &aliases(client).await?).as_slice())
 }
 
 /// `added` is the rule as the leader has stored it, so it shows what the leader's release has inherited.
 pub(super) fn warn_of_addition(earlier: &[TrustRule], added: &TrustRule) -> Result<(), Error> {
-    warn(earlier, earlier.iter().chain([added]))
+    print(&losses(&stored_rules(earlier), &stored_rules(earlier.iter().chain([added])), &Aliases::default()))
 }
 
 /// A restore of users replaces all rules.
 pub(in crate::commands) async fn warn_of_restore(session: &mut Session) -> Result<(), Error> {
-    print(&at_risk(&visible_rules(session).await?.into_iter().map(stored_rule).collect()))
+    print(&at_risk(&stored_rules(&visible_rules(session).await?)))
 }
 
-fn warn<'a>(before: &[TrustRule], after: impl Iterator<Item = &'a TrustRule>) -> Result<(), Error> {
-    let before: Rules = before.iter().cloned().map(stored_rule).collect();
-    let after: Rules = after.cloned().map(stored_rule).collect();
-    print(&losses(&before, &after))
+fn stored_rules<'a>(rules: impl IntoIterator<Item = &'a TrustRule>) -> Rules {
+    rules.into_iter().cloned().map(stored_rule).collect()
 }
 
 fn print(warnings: &[String]) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::TrustVerb;
 use super::read;
-use super::resets::{condition, visible_rules, warn_of_addition, warn_of_removal};
+use super::resets::{condition, visible_rules, warn_of_addition, warn_of_overlaps, warn_of_removal};
 use crate::access::slips;
 use crate::commands::Session;
 use crate::connection::Kind;
@@ -56,7 +56,7 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
         TrustVerb::Remove { id } => {
             let effect = "the rule will be removed, and the access that it grants will end at once";
             let all = visible_rules(&mut session).await?;
-            warn_of_removal(&all, |rule| rule.id == *id)?;
+            warn_of_removal(&mut session.client, &all, |rule| rule.id == *id).await?;
             confirm(&session, &all, id, effect, "Remove").await?;
             session
                 .change(RemoveTrustRuleRequest { id: id.clone() }, &format!("trust rule {id} removed"))
@@ -66,6 +66,9 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
             let effect =
                 "the rule will reject all tokens issued until now, and its logins will be terminated";
             let all = visible_rules(&mut session).await?;
+            if all.iter().any(|rule| rule.id == *id) {
+                warn_of_overlaps(&mut session.client, &all, id).await?;
+            }
             confirm(&session, &all, id, effect, "Reset").await?;
             session.change(ResetTrustRuleRequest { id: id.clone() }, &format!("trust rule {id} reset")).await
         }

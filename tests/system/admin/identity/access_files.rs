@@ -64,9 +64,49 @@ fn a_reset_outlasts_a_new_name_for_its_issuer() {
     ctl::run(&server, "trust add renamed sub=web-1 --user web").ok();
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
 
-    ctl::run(&server, "issuer delete corp --yes").failed(0, "");
+    let deleted = ctl::run(&server, "issuer delete corp --yes").failed(0, "");
+    assert!(!deleted.contains("is lost"), "{deleted}");
     change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007", "under the earlier name");
+}
+
+#[test]
+fn a_reset_names_the_other_rules_that_may_accept_its_jwts() {
+    let (provider, stranger) = (Provider::start(), Provider::start());
+    let server = Server::start(&[]).unwrap();
+    for (name, provider) in [("corp", &provider), ("renamed", &provider), ("stranger", &stranger)] {
+        let settings = json!({ "url": provider.url, "caPem": provider.ca_pem, "audience": AUDIENCE });
+        change(&server, "PUT", &format!("/v1/issuers/{name}"), settings);
+    }
+    create_user(&server, "web");
+    let add = |rule: &str| {
+        text(&ctl::run(&server, &format!("trust add {rule} --user web --json")).json()["rule"]["id"])
+    };
+    let reset = |id: &str| ctl::run(&server, &format!("trust reset {id} --yes")).failed(0, "");
+    let stolen = provider.token(&json!({ "sub": "web-1" }));
+
+    let first = add("corp sub=web-1");
+    let unrelated = [add("corp sub=db-1"), add("stranger sub=web-1")];
+    let overlapping = [add("corp sub=web-*"), add("renamed sub=web-1")];
+    let warning = reset(&first);
+    assert!(overlapping.iter().all(|id| warning.contains(id)), "{warning}");
+    assert!(!unrelated.iter().any(|id| warning.contains(id)), "{warning}");
+    for id in &overlapping {
+        assert_eq!(user_of(&server, &stolen).as_deref(), Ok("web"));
+        reset(id);
+    }
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+
+    // The latest reset is stored under the name `renamed`.
+    let keeping = |issuer: &str| {
+        let file = format!(
+            "users: {{vaylix: {{roles: [admin]}}, web: {{trust: [{{issuer: {issuer}, when: [sub=web-1]}}]}}}}"
+        );
+        Repository::with("all.yaml", &file).run(&server, "apply --plan").failed(0, "")
+    };
+    assert!(!keeping("renamed").contains("is lost"));
+    assert!(keeping("stranger").contains("is lost"));
+    assert!(!reset(&unrelated[0]).contains("other rules"));
 }
 
 #[test]
