@@ -15,7 +15,8 @@ use crate::render::time::timestamp;
 /// The trust rules of a cluster.
 pub(crate) type Rules = BTreeMap<Link, StoredRule>;
 
-/// The pairs of issuer names under which the same JWT can be valid, in both orders.
+/// The pairs of issuer names under which the same JWT may be valid, in both orders. They only add warnings: a reset
+/// under another name protects nothing once the keys of the two differ.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Aliases(pub(crate) BTreeSet<(String, String)>);
 
@@ -30,18 +31,20 @@ pub(crate) fn overlaps(rules: &Rules, id: &str, aliases: &Aliases) -> Option<Str
     let (link, _) = rules.iter().find(|(_, stored)| stored.id == id)?;
     let (_, reset) = link.program_rule()?;
     let overlaps = |other: &Rule| aliases.are_same(&reset.issuer, &other.issuer) && !reset.excludes(other);
-    let others: BTreeSet<_> = rules
+    let others: Vec<_> = rules
         .iter()
         .filter(|(link, stored)| {
             stored.id != id && link.program_rule().is_some_and(|(_, rule)| overlaps(rule))
         })
-        .map(|(_, stored)| &stored.id)
+        .map(|(_, stored)| match stored.reset_at_ms {
+            0 => stored.id.clone(),
+            reset_at_ms => format!("{} (reset at {})", stored.id, timestamp(reset_at_ms)),
+        })
         .collect();
     (!others.is_empty()).then(|| {
         format!(
-            "the reset does not apply to other rules that may accept the same JWTs: {}; reset those that match a \
-             stolen JWT too",
-            listed(&others)
+            "the reset does not apply to other rules that may accept the same JWTs: {}",
+            others.join(", ")
         )
     })
 }
@@ -53,10 +56,7 @@ pub(crate) fn losses(before: &Rules, after: &Rules, aliases: &Aliases) -> Vec<St
     let mut warnings = Vec::new();
 
     for (&(issuer, user), &reset_at_ms) in &present {
-        let keeps = |(&(kept_issuer, kept_user), &kept_ms): (&(&str, &str), &u64)| {
-            kept_user == user && kept_ms >= reset_at_ms && aliases.are_same(issuer, kept_issuer)
-        };
-        if !kept.iter().any(keeps) {
+        if kept.get(&(issuer, user)).is_none_or(|kept_ms| *kept_ms < reset_at_ms) {
             warnings.push(format!(
                 "the reset of {} for user {user} is lost; a new rule for {issuer} can accept the JWTs that it has \
                  ended, unless you run `vaylixctl trust reset` for that rule too",
@@ -75,17 +75,19 @@ pub(crate) fn losses(before: &Rules, after: &Rules, aliases: &Aliases) -> Vec<St
             stored.reset_at_ms < reset_at_ms && !before.contains_key(link)
         };
         let exposed = after.iter().filter(is_exposed).filter_map(|(link, _)| link.program_rule());
-        let users: BTreeSet<_> =
-            exposed.filter(|(_, rule)| rule.issuer == issuer).map(|(user, _)| user).collect();
+        let exposed: Vec<_> = exposed.filter(|(_, rule)| aliases.are_same(issuer, &rule.issuer)).collect();
+        let users: BTreeSet<_> = exposed.iter().map(|(user, _)| *user).collect();
         if users.is_empty() {
             continue;
         }
 
-        let cause =
-            if users.contains(reset_user) { " while a node may run a release before 0.19" } else { "" };
+        // Only the leader knows whether two names have the same keys.
+        let verb = if exposed.iter().all(|(_, rule)| rule.issuer == issuer) { "do" } else { "may" };
+        let should_inherit = exposed.iter().any(|(user, rule)| *user == reset_user && rule.issuer == issuer);
+        let cause = if should_inherit { " while a node may run a release before 0.19" } else { "" };
         warnings.push(format!(
-            "the new rules for {} do not inherit the reset of {} for user {reset_user}{cause}; if they match a JWT \
-             of {issuer} that it has ended, run `vaylixctl trust reset` for them too",
+            "the new rules for {} {verb} not inherit the reset of {} for user {reset_user}{cause}; if they match a \
+             JWT of {issuer} that it has ended, run `vaylixctl trust reset` for them too",
             listed(&users),
             timestamp(reset_at_ms)
         ));

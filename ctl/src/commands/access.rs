@@ -92,8 +92,9 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             let release = unless_denied(session.earlier_release().await)?;
             // Both requests need `inspect`, and each denial is an audit event.
             if release.is_some() {
-                let rules = resets::visible_rules(&mut session).await?;
-                resets::warn_of_removal(&mut session.client, &rules, |rule| rule.user == *name).await?;
+                resets::warn_of_removal(&resets::visible_rules(&mut session).await?, |rule| {
+                    rule.user == *name
+                })?;
             }
 
             let leases = match release.flatten() {

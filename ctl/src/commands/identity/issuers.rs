@@ -26,8 +26,9 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &IssuerVerb) ->
             let effect = format!(
                 "issuer {name} and its trust rules will be deleted, and their logins will be terminated"
             );
-            let rules = resets::visible_rules(&mut session).await?;
-            resets::warn_of_removal(&mut session.client, &rules, |rule| rule.issuer == *name).await?;
+            resets::warn_of_removal(&resets::visible_rules(&mut session).await?, |rule| {
+                rule.issuer == *name
+            })?;
             session.confirm(&effect, &format!("Delete issuer {name}")).await?;
             session
                 .change(DeleteIssuerRequest { name: name.clone() }, &format!("issuer {name} deleted"))

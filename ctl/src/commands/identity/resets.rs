@@ -22,7 +22,7 @@ pub(in crate::commands) async fn visible_rules(session: &mut Session) -> Result<
     }
 }
 
-/// The issuers that have the same URL and a common key ID; none if the login may not list them.
+/// The issuers that have the same URL and may have a common key; none if the login may not list them.
 pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases, Error> {
     let issuers = match client.call(Kind::READ, ListIssuersRequest {}).await {
         Ok(all) => all.issuers,
@@ -33,9 +33,10 @@ pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases,
     };
     let mut aliases = Aliases::default();
     for issuer in &issuers {
-        let is_alias = |other: &&Issuer| {
-            other.url == issuer.url && other.key_ids.iter().any(|id| issuer.key_ids.contains(id))
+        let may_be_shared = |id: &String| {
+            issuer.key_ids.iter().any(|own_id| own_id == id || own_id.is_empty() || id.is_empty())
         };
+        let is_alias = |other: &&Issuer| other.url == issuer.url && other.key_ids.iter().any(may_be_shared);
         aliases
             .0
             .extend(issuers.iter().filter(is_alias).map(|other| (issuer.name.clone(), other.name.clone())));
@@ -44,17 +45,12 @@ pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases,
 }
 
 /// Call it before the rules are removed.
-pub(in crate::commands) async fn warn_of_removal(
-    client: &mut Client,
+pub(in crate::commands) fn warn_of_removal(
     present: &[TrustRule],
     is_removed: impl Fn(&TrustRule) -> bool,
 ) -> Result<(), Error> {
-    let (removed, kept): (Vec<_>, Vec<_>) = present.iter().partition(|rule| is_removed(rule));
-    // A denied request is an audit event, so the issuers are listed only if a kept rule may store a removed reset.
-    let may_stay =
-        |rule: &&TrustRule| rule.reset_at_ms > 0 && kept.iter().any(|other| other.user == rule.user);
-    let aliases = if removed.iter().any(may_stay) { aliases(client).await? } else { Aliases::default() };
-    print(&losses(&stored_rules(present), &stored_rules(kept), &aliases))
+    let kept = stored_rules(present.iter().filter(|rule| !is_removed(rule)));
+    print(&losses(&stored_rules(present), &kept, &Aliases::default()))
 }
 
 /// Names the other rules that may accept the JWTs of a rule that is about to be reset.
@@ -63,8 +59,12 @@ pub(super) async fn warn_of_overlaps(client: &mut Client, all: &[TrustRule], id:
 }
 
 /// `added` is the rule as the leader has stored it, so it shows what the leader's release has inherited.
-pub(super) fn warn_of_addition(earlier: &[TrustRule], added: &TrustRule) -> Result<(), Error> {
-    print(&losses(&stored_rules(earlier), &stored_rules(earlier.iter().chain([added])), &Aliases::default()))
+pub(super) fn warn_of_addition(
+    earlier: &[TrustRule],
+    added: &TrustRule,
+    aliases: &Aliases,
+) -> Result<(), Error> {
+    print(&losses(&stored_rules(earlier), &stored_rules(earlier.iter().chain([added])), aliases))
 }
 
 /// A restore of users replaces all rules.

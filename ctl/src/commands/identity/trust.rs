@@ -7,7 +7,8 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::TrustVerb;
 use super::read;
-use super::resets::{condition, visible_rules, warn_of_addition, warn_of_overlaps, warn_of_removal};
+use super::resets::{aliases, condition, visible_rules, warn_of_addition, warn_of_overlaps, warn_of_removal};
+use crate::access::resets::Aliases;
 use crate::access::slips;
 use crate::commands::Session;
 use crate::connection::Kind;
@@ -27,13 +28,15 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
                 role: rule.role.clone().unwrap_or_default(),
             };
             let earlier = visible_rules(&mut session).await?;
+            let has_reset = earlier.iter().any(|rule| rule.reset_at_ms > 0);
+            let aliases = if has_reset { aliases(&mut session.client).await? } else { Aliases::default() };
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let added = answer.rule.clone().unwrap_or_default();
 
             for slip in slips::of_conditions(&rule.conditions.iter().map(condition).collect()) {
                 print_status(&escaped(&format!("warning: {}: {slip}", conditions(&added))))?;
             }
-            warn_of_addition(&earlier, &added)?;
+            warn_of_addition(&earlier, &added, &aliases)?;
             session.ui.show(&answer, &describe(&added))
         }
         TrustVerb::List => {
@@ -56,7 +59,7 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
         TrustVerb::Remove { id } => {
             let effect = "the rule will be removed, and the access that it grants will end at once";
             let all = visible_rules(&mut session).await?;
-            warn_of_removal(&mut session.client, &all, |rule| rule.id == *id).await?;
+            warn_of_removal(&all, |rule| rule.id == *id)?;
             confirm(&session, &all, id, effect, "Remove").await?;
             session
                 .change(RemoveTrustRuleRequest { id: id.clone() }, &format!("trust rule {id} removed"))

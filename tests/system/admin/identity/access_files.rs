@@ -64,8 +64,14 @@ fn a_reset_outlasts_a_new_name_for_its_issuer() {
     ctl::run(&server, "trust add renamed sub=web-1 --user web").ok();
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
 
-    let deleted = ctl::run(&server, "issuer delete corp --yes").failed(0, "");
-    assert!(!deleted.contains("is lost"), "{deleted}");
+    create_user(&server, "db");
+    let exposed = "the new rules for db may not inherit";
+    let file = "users: {db: {trust: [{issuer: renamed, when: [sub=web-*]}]}}";
+    Repository::with("all.yaml", file).run(&server, "apply --plan").failed(0, exposed);
+    let added = ctl::run(&server, "trust add renamed sub=db-1 --user db").failed(0, "");
+    assert!(added.contains(exposed) && added.contains("JWT of corp"), "{added}");
+
+    ctl::run(&server, "issuer delete corp --yes").failed(0, "for user web is lost");
     change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007", "under the earlier name");
 }
@@ -97,15 +103,7 @@ fn a_reset_names_the_other_rules_that_may_accept_its_jwts() {
     }
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
 
-    // The latest reset is stored under the name `renamed`.
-    let keeping = |issuer: &str| {
-        let file = format!(
-            "users: {{vaylix: {{roles: [admin]}}, web: {{trust: [{{issuer: {issuer}, when: [sub=web-1]}}]}}}}"
-        );
-        Repository::with("all.yaml", &file).run(&server, "apply --plan").failed(0, "")
-    };
-    assert!(!keeping("renamed").contains("is lost"));
-    assert!(keeping("stranger").contains("is lost"));
+    assert!(reset(&first).contains(&format!("{} (reset at ", overlapping[1])));
     assert!(!reset(&unrelated[0]).contains("other rules"));
 }
 
