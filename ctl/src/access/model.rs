@@ -150,12 +150,8 @@ impl Rule {
 
     /// Whether a token may satisfy both rules.
     pub(super) fn may_overlap(&self, other: &Self) -> bool {
-        self.issuer == other.issuer && !self.excludes(other)
-    }
-
-    /// Whether no token satisfies the conditions of both rules.
-    pub(super) fn excludes(&self, other: &Self) -> bool {
-        self.conditions.iter().any(|own| other.conditions.iter().any(|condition| own.excludes(condition)))
+        let is_excluded = |own: &Condition| other.conditions.iter().any(|condition| own.excludes(condition));
+        self.issuer == other.issuer && !self.conditions.iter().any(is_excluded)
     }
 }
 

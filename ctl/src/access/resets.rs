@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::listed;
-use super::model::{Access, Link, Rule, State, StoredRule};
+use super::model::{Access, Condition, Link, Rule, State, StoredRule};
 use crate::render::time::timestamp;
 
 /// The trust rules of a cluster.
@@ -30,7 +30,13 @@ impl Aliases {
 pub(crate) fn overlaps(rules: &Rules, id: &str, aliases: &Aliases) -> Option<String> {
     let (link, _) = rules.iter().find(|(_, stored)| stored.id == id)?;
     let (_, reset) = link.program_rule()?;
-    let overlaps = |other: &Rule| aliases.are_same(&reset.issuer, &other.issuer) && !reset.excludes(other);
+    // Any claim but `sub` can be a list, and then satisfy two conditions with different values.
+    let excludes = |condition: &Condition| {
+        condition.claim == "sub" && reset.conditions.iter().any(|own| own.excludes(condition))
+    };
+    let overlaps = |other: &Rule| {
+        aliases.are_same(&reset.issuer, &other.issuer) && !other.conditions.iter().any(excludes)
+    };
     let others: Vec<_> = rules
         .iter()
         .filter(|(link, stored)| {

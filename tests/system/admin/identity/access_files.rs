@@ -105,6 +105,8 @@ fn a_reset_names_the_other_rules_that_may_accept_its_jwts() {
 
     assert!(reset(&first).contains(&format!("{} (reset at ", overlapping[1])));
     assert!(!reset(&unrelated[0]).contains("other rules"));
+    let of_one_list = [add("corp role=reader"), add("corp role=writer")];
+    assert!(reset(&of_one_list[0]).contains(&of_one_list[1]));
 }
 
 #[test]
