@@ -744,11 +744,27 @@ fn a_change_whose_answer_is_lost_is_not_repeated() {
     let at = admin_address(&server);
     let other = Server::start(&[]).unwrap();
     let both = format!("{at},{}", admin_address(&other));
-    // It answers, and accepts the change, which then waits for the disk.
-    let stall = Stall::begin(server.id()).unwrap();
-    ctl(&both, &["role", "create", "readers", "--timeout", "5"]).failed(4, "outcome unknown");
-    stall.end().unwrap();
-    assert!(!ctl(&admin_address(&other), &["role", "list"]).ok().contains("readers"));
+    let has_role = |at: &str, role: &str| ctl(at, &["role", "list"]).ok().contains(role);
+
+    let mut attempts = 0;
+    let role = wait::until("the first endpoint gets the change", || {
+        attempts += 1;
+        let role = format!("readers-{attempts:03}");
+        // It answers, and accepts the change, which then waits for the disk.
+        let stall = Stall::begin(server.id()).unwrap();
+        let created = ctl(&both, &["role", "create", &role, "--timeout", "5"]);
+        stall.end().unwrap();
+        if created.status != 0 {
+            created.failed(4, "outcome unknown");
+            return Some(role);
+        }
+
+        // On a busy machine, a traced server can respond so late that it is skipped before the change is sent.
+        ctl(&at, &["role", "create", &format!("later-{attempts}")]).ok();
+        assert!(!has_role(&at, &role), "both endpoints got the change");
+        None
+    });
+    assert!(!has_role(&admin_address(&other), &role));
 }
 
 #[test]
