@@ -1,4 +1,7 @@
-//! Warns when a single command loses the reset of a trust rule, or leaves a way around it. [`crate::access::resets`] has the rules.
+//! Warns when a single command loses the reset of a trust rule, or when another rule may still accept the JWTs
+//! that the reset rejects. [`crate::access::resets`] finds these cases.
+
+use std::collections::BTreeSet;
 
 use vaylix_admin_proto::v1::{ClaimCondition, Issuer, ListIssuersRequest, ListTrustRulesRequest, TrustRule};
 use vaylix_proto::Code;
@@ -6,6 +9,7 @@ use vaylix_proto::Code;
 use crate::access::model::{Condition, Link, Object, Rule, StoredRule};
 use crate::access::resets::{Aliases, Rules, at_risk, losses, overlaps};
 use crate::commands::Session;
+use crate::commands::access::unless_denied;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::output::print_status;
@@ -24,24 +28,24 @@ pub(in crate::commands) async fn visible_rules(session: &mut Session) -> Result<
 
 /// The issuers that have the same URL and may have a common key; none if the login may not list them.
 pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases, Error> {
-    let issuers = match client.call(Kind::READ, ListIssuersRequest {}).await {
-        Ok(all) => all.issuers,
-        Err(error) if error.is(Code::PermissionDenied) || error.is(Code::UnsupportedRemoteCommand) => {
-            Vec::new()
-        }
-        Err(error) => return Err(error),
-    };
-    let mut aliases = Aliases::default();
+    let listed = unless_denied(client.call(Kind::READ, ListIssuersRequest {}).await)?;
+    let issuers = listed.unwrap_or_default().issuers;
+
+    let mut pairs = BTreeSet::new();
     for issuer in &issuers {
-        let may_be_shared = |id: &String| {
-            issuer.key_ids.iter().any(|own_id| own_id == id || own_id.is_empty() || id.is_empty())
-        };
-        let is_alias = |other: &&Issuer| other.url == issuer.url && other.key_ids.iter().any(may_be_shared);
-        aliases
-            .0
-            .extend(issuers.iter().filter(is_alias).map(|other| (issuer.name.clone(), other.name.clone())));
+        for other in issuers.iter().filter(|other| may_be_alias(issuer, other)) {
+            pairs.insert((issuer.name.clone(), other.name.clone()));
+        }
     }
-    Ok(aliases)
+    Ok(Aliases(pairs))
+}
+
+/// The server reports only the IDs of keys, so a key without an ID may be any key.
+fn may_be_alias(issuer: &Issuer, other: &Issuer) -> bool {
+    let may_be_shared = |id: &String| {
+        other.key_ids.iter().any(|other_id| other_id == id || other_id.is_empty() || id.is_empty())
+    };
+    issuer.url == other.url && issuer.key_ids.iter().any(may_be_shared)
 }
 
 /// Call it before the rules are removed.

@@ -78,7 +78,8 @@ fn a_reset_outlasts_a_new_name_for_its_issuer() {
 
 #[test]
 fn a_reset_names_the_other_rules_that_may_accept_its_jwts() {
-    let (provider, stranger) = (Provider::start(), Provider::start());
+    let provider = Provider::start();
+    let stranger = Provider::start();
     let server = Server::start(&[]).unwrap();
     for (name, provider) in [("corp", &provider), ("renamed", &provider), ("stranger", &stranger)] {
         let settings = json!({ "url": provider.url, "caPem": provider.ca_pem, "audience": AUDIENCE });
