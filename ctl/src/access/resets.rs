@@ -15,14 +15,17 @@ use crate::render::time::timestamp;
 /// The trust rules of a cluster.
 pub(crate) type Rules = BTreeMap<Link, StoredRule>;
 
-/// The pairs of issuer names under which the same JWT may be valid, in both orders. They only add warnings: a reset
-/// under another name protects nothing once the keys of the two differ.
+/// Issuers with the same URL may accept the same JWT, whatever the IDs of their keys. They only add warnings: a reset
+/// under another name protects nothing if the keys of the two differ.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Aliases(pub(crate) BTreeSet<(String, String)>);
+pub(crate) struct Aliases {
+    /// By the name of the issuer.
+    pub(crate) urls: BTreeMap<String, String>,
+}
 
 impl Aliases {
     fn are_same(&self, issuer: &str, other: &str) -> bool {
-        issuer == other || self.0.contains(&(issuer.to_owned(), other.to_owned()))
+        issuer == other || self.urls.get(issuer).is_some_and(|url| self.urls.get(other) == Some(url))
     }
 }
 

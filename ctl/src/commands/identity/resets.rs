@@ -1,9 +1,7 @@
 //! Warns when a single command loses the reset of a trust rule, or when another rule may still accept the JWTs
 //! that the reset rejects. [`crate::access::resets`] finds these cases.
 
-use std::collections::BTreeSet;
-
-use vaylix_admin_proto::v1::{ClaimCondition, Issuer, ListIssuersRequest, ListTrustRulesRequest, TrustRule};
+use vaylix_admin_proto::v1::{ClaimCondition, ListIssuersRequest, ListTrustRulesRequest, TrustRule};
 use vaylix_proto::Code;
 
 use crate::access::model::{Condition, Link, Object, Rule, StoredRule};
@@ -26,26 +24,11 @@ pub(in crate::commands) async fn visible_rules(session: &mut Session) -> Result<
     }
 }
 
-/// The issuers that have the same URL and may have a common key; none if the login may not list them.
+/// The URLs of the issuers; none if the login may not list them.
 pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases, Error> {
     let listed = unless_denied(client.call(Kind::READ, ListIssuersRequest {}).await)?;
     let issuers = listed.unwrap_or_default().issuers;
-
-    let mut pairs = BTreeSet::new();
-    for issuer in &issuers {
-        for other in issuers.iter().filter(|other| may_be_alias(issuer, other)) {
-            pairs.insert((issuer.name.clone(), other.name.clone()));
-        }
-    }
-    Ok(Aliases(pairs))
-}
-
-/// The server reports only the IDs of keys, so a key without an ID may be any key.
-fn may_be_alias(issuer: &Issuer, other: &Issuer) -> bool {
-    let may_be_shared = |id: &String| {
-        other.key_ids.iter().any(|other_id| other_id == id || other_id.is_empty() || id.is_empty())
-    };
-    issuer.url == other.url && issuer.key_ids.iter().any(may_be_shared)
+    Ok(Aliases { urls: issuers.into_iter().map(|issuer| (issuer.name, issuer.url)).collect() })
 }
 
 /// Call it before the rules are removed.

@@ -108,6 +108,14 @@ fn a_reset_names_the_other_rules_that_may_accept_its_jwts() {
     assert!(!reset(&unrelated[0]).contains("other rules"));
     let of_one_list = [add("corp role=reader"), add("corp role=writer")];
     assert!(reset(&of_one_list[0]).contains(&of_one_list[1]));
+
+    // A JWT without a key ID is valid under both names.
+    let mut keys = provider.key_set();
+    keys["keys"][0]["kid"] = json!("another-id");
+    let settings = json!({ "url": provider.url, "audience": AUDIENCE, "keysJson": keys.to_string() });
+    change(&server, "PUT", "/v1/issuers/uploaded", settings);
+    let with_other_key_id = add("uploaded sub=web-1");
+    assert!(reset(&first).contains(&with_other_key_id));
 }
 
 #[test]
