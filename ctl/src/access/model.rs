@@ -351,7 +351,7 @@ pub(crate) struct State {
     pub(crate) rules: BTreeMap<Link, StoredRule>,
     /// Whether a node may run a release before 0.19, in which a new trust rule inherits no reset.
     pub(crate) may_not_inherit_resets: bool,
-    /// Empty unless a rule was reset, and the login may list the issuers.
+    /// It has URLs only if a rule was reset.
     pub(crate) aliases: Aliases,
 }
 

@@ -21,11 +21,15 @@ pub(crate) type Rules = BTreeMap<Link, StoredRule>;
 pub(crate) struct Aliases {
     /// By the name of the issuer.
     pub(crate) urls: BTreeMap<String, String>,
+    /// Whether the login may not list the issuers. Any two of them may then have the same URL.
+    pub(crate) are_hidden: bool,
 }
 
 impl Aliases {
     fn are_same(&self, issuer: &str, other: &str) -> bool {
-        issuer == other || self.urls.get(issuer).is_some_and(|url| self.urls.get(other) == Some(url))
+        issuer == other
+            || self.are_hidden
+            || self.urls.get(issuer).is_some_and(|url| self.urls.get(other) == Some(url))
     }
 }
 
@@ -116,23 +120,52 @@ pub(crate) fn at_risk(present: &Rules) -> Vec<String> {
     latest(present).into_iter().map(warning).collect()
 }
 
+/// The warnings for an issuer that gets another URL. Its rules take their resets away from the JWTs of the
+/// earlier URL, and inherit none for those of the new one.
+pub(crate) fn left_behind(rules: &Rules, earlier: &Aliases, moved: &str, new_url: &str) -> Vec<String> {
+    if earlier.urls.get(moved).is_none_or(|url| url == new_url) {
+        return Vec::new();
+    }
+
+    let is_affected = |issuer| issuer == moved || earlier.urls.get(issuer).is_some_and(|url| url == new_url);
+    let warning = |((issuer, user), reset_at_ms)| {
+        format!(
+            "the reset of {} for user {user} of {issuer} does not follow a change of the URL; run \
+             `vaylixctl trust reset` for each present or new rule that matches a JWT that it has ended",
+            timestamp(reset_at_ms)
+        )
+    };
+    latest(rules).into_iter().filter(|((issuer, _), _)| is_affected(*issuer)).map(warning).collect()
+}
+
 /// The warnings for a plan.
 pub(super) fn warnings(state: &State, after: &Access) -> Vec<String> {
     let rules = rules_after(state, after);
     let mut warnings = losses(&state.rules, &rules, &state.aliases);
 
     // An edited rule can inherit the later reset of another rule, and then refuses healthy programs.
+    let present = latest(&state.rules);
     let mut added = rules;
     added.retain(|link, _| !state.rules.contains_key(link));
     let inherited = latest(&added);
     for (link, stored) in state.rules.iter().filter(|(link, _)| !after.links.contains(link)) {
-        if let Some((user, rule)) = link.program_rule()
-            && let Some(&reset_at_ms) = inherited.get(&(&*rule.issuer, user))
-            && reset_at_ms > stored.reset_at_ms
-        {
+        let Some((user, rule)) = link.program_rule() else { continue };
+        let is_alike = |(other_issuer, other_user): (&str, &str)| {
+            other_user == user && state.aliases.are_same(&rule.issuer, other_issuer)
+        };
+        let is_replaced =
+            added.keys().filter_map(Link::program_rule).any(|(user, new)| is_alike((&new.issuer, user)));
+        let resets = present.iter().filter(|(owner, _)| is_alike(**owner));
+        let reset_at_ms = resets.map(|(_, time_ms)| *time_ms).max().unwrap_or(0);
+
+        if is_replaced && reset_at_ms > stored.reset_at_ms {
+            let effect = if inherited.get(&(&*rule.issuer, user)) == Some(&reset_at_ms) {
+                "inherits the reset of another rule, and refuses"
+            } else {
+                "may inherit the reset of another rule, and would then refuse"
+            };
             warnings.push(format!(
-                "{link}: its replacement inherits the reset of another rule, and refuses JWTs that were issued \
-                 until {}",
+                "{link}: its replacement {effect} JWTs that were issued until {}",
                 timestamp(reset_at_ms)
             ));
         }

@@ -44,7 +44,9 @@ pub(super) async fn read(session: &mut Session, pruning: Pruning) -> Result<(Sta
         }
         added => added?,
     }
-    if caller.has(Permission::Admin) && state.rules.values().any(|rule| rule.reset_at_ms > 0) {
+    if !caller.has(Permission::Admin) {
+        state.aliases.are_hidden = true;
+    } else if state.rules.values().any(|rule| rule.reset_at_ms > 0) {
         state.aliases = aliases(client).await?;
     }
     if pruning.prune {

@@ -5,7 +5,7 @@ use vaylix_admin_proto::v1::{ClaimCondition, ListIssuersRequest, ListTrustRulesR
 use vaylix_proto::Code;
 
 use crate::access::model::{Condition, Link, Object, Rule, StoredRule};
-use crate::access::resets::{Aliases, Rules, at_risk, losses, overlaps};
+use crate::access::resets::{Aliases, Rules, at_risk, left_behind, losses, overlaps};
 use crate::commands::Session;
 use crate::commands::access::unless_denied;
 use crate::connection::{Client, Kind};
@@ -28,7 +28,26 @@ pub(in crate::commands) async fn visible_rules(session: &mut Session) -> Result<
 pub(in crate::commands) async fn aliases(client: &mut Client) -> Result<Aliases, Error> {
     let listed = unless_denied(client.call(Kind::READ, ListIssuersRequest {}).await)?;
     let issuers = listed.unwrap_or_default().issuers;
-    Ok(Aliases { urls: issuers.into_iter().map(|issuer| (issuer.name, issuer.url)).collect() })
+    let urls = issuers.into_iter().map(|issuer| (issuer.name, issuer.url)).collect();
+    Ok(Aliases { urls, are_hidden: false })
+}
+
+/// The rules and the issuers before a change. The issuers matter only if a rule was reset.
+pub(super) async fn before_change(session: &mut Session) -> Result<(Vec<TrustRule>, Aliases), Error> {
+    let rules = visible_rules(session).await?;
+    let has_reset = rules.iter().any(|rule| rule.reset_at_ms > 0);
+    let aliases = if has_reset { aliases(&mut session.client).await? } else { Aliases::default() };
+    Ok((rules, aliases))
+}
+
+/// `url` is the one that the leader has stored, because `--kubernetes` names none.
+pub(super) fn warn_of_new_url(
+    rules: &[TrustRule],
+    earlier: &Aliases,
+    issuer: &str,
+    url: &str,
+) -> Result<(), Error> {
+    print(&left_behind(&stored_rules(rules), earlier, issuer, url))
 }
 
 /// Call it before the rules are removed.

@@ -7,8 +7,9 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::TrustVerb;
 use super::read;
-use super::resets::{aliases, condition, visible_rules, warn_of_addition, warn_of_overlaps, warn_of_removal};
-use crate::access::resets::Aliases;
+use super::resets::{
+    before_change, condition, visible_rules, warn_of_addition, warn_of_overlaps, warn_of_removal,
+};
 use crate::access::slips;
 use crate::commands::Session;
 use crate::connection::Kind;
@@ -27,9 +28,7 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &TrustVerb) -> 
                 user: rule.holder.clone().unwrap_or_default(),
                 role: rule.role.clone().unwrap_or_default(),
             };
-            let earlier = visible_rules(&mut session).await?;
-            let has_reset = earlier.iter().any(|rule| rule.reset_at_ms > 0);
-            let aliases = if has_reset { aliases(&mut session.client).await? } else { Aliases::default() };
+            let (earlier, aliases) = before_change(&mut session).await?;
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let added = answer.rule.clone().unwrap_or_default();
 

@@ -7,7 +7,7 @@ use super::people::log_in;
 use super::provider::Provider;
 use super::{AUDIENCE, create_user, set_issuer, text, trust, user_of};
 use crate::access_files::Repository;
-use crate::tokens::change;
+use crate::tokens::{change, create_application};
 
 const FILE: &str = "
 roles:
@@ -74,6 +74,62 @@ fn a_reset_outlasts_a_new_name_for_its_issuer() {
     ctl::run(&server, "issuer delete corp --yes").failed(0, "for user web is lost");
     change(&server, "POST", "/v1/backups/b/restore", json!({ "withUsers": true }));
     assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007", "under the earlier name");
+}
+
+#[test]
+fn a_reviewer_sees_the_effects_of_a_reset_under_another_name() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    set_issuer(&server, &provider);
+    let settings = json!({ "url": provider.url, "caPem": provider.ca_pem, "audience": AUDIENCE });
+    change(&server, "PUT", "/v1/issuers/renamed", settings);
+    let file = "users:
+  web: {trust: [{issuer: corp, when: [sub=web-1]}, {issuer: renamed, when: [sub=web-2]}]}";
+    let files = Repository::with("all.yaml", file);
+    files.run(&server, "apply --yes").ok();
+    let (_, reviewer) = create_application(&server, "reviewer", &[("inspect", "*")]);
+
+    let healthy = provider.token(&json!({ "sub": "web-2" }));
+    let listed = ctl::run(&server, "trust list --json").json();
+    let rule = listed["rules"].as_array().unwrap().iter().find(|rule| rule["issuer"] == "corp").unwrap();
+    ctl::run(&server, &format!("trust reset {} --yes", text(&rule["id"]))).ok();
+    assert_eq!(user_of(&server, &healthy).as_deref(), Ok("web"));
+
+    let edited = file.replace("web-2", "web-2*");
+    files.write("all.yaml", &format!("{edited}\n  db: {{trust: [{{issuer: renamed, when: [sub=web-1]}}]}}"));
+    let warnings = ["the new rules for db, web may not inherit", "sub=web-2: its replacement may inherit"];
+    files.run_as(&reviewer, &server, "apply --plan").fails(0, &warnings);
+    files.run(&server, "apply --yes").fails(0, &warnings);
+    assert_eq!(user_of(&server, &healthy).unwrap_err(), "SRV-007");
+}
+
+#[test]
+fn a_new_url_for_an_issuer_warns_of_the_resets_of_both_urls() {
+    let provider = Provider::start();
+    let server = Server::start(&[]).unwrap();
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&keys, provider.key_set().to_string()).unwrap();
+    let set = |name: &str, url: &str| {
+        let keys = keys.path().display();
+        ctl::run(&server, &format!("issuer set {name} {url} --audience {AUDIENCE} --keys-file {keys}"))
+            .failed(0, "")
+    };
+    let warning = "for user web of corp does not follow a change of the URL";
+    set("corp", &provider.url);
+    set("mistyped", "https://one.test");
+    create_user(&server, "web");
+    let id = trust(&server, ("sub", "web-1"), "user", "web");
+    let stolen = provider.token(&json!({ "sub": "web-1" }));
+    ctl::run(&server, &format!("trust reset {id} --yes")).ok();
+    ctl::run(&server, "trust add mistyped sub=web-1 --user web").ok();
+
+    assert!(!set("corp", &provider.url).contains("reset"));
+    assert!(!set("mistyped", "https://two.test").contains("reset"));
+    assert_eq!(user_of(&server, &stolen).unwrap_err(), "SRV-007");
+
+    assert!(set("mistyped", &provider.url).contains(warning));
+    assert_eq!(user_of(&server, &stolen).as_deref(), Ok("web"));
+    assert!(set("corp", "https://three.test").contains(warning));
 }
 
 #[test]
