@@ -13,7 +13,7 @@ use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, http, wait};
 
 use crate::members::change;
-use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, await_goal, call};
 
 const WRITERS: u64 = 3;
 /// So many that none has more changes than its history keeps.
@@ -120,8 +120,7 @@ fn every_node_has_the_history_that_a_replay_of_the_writes_makes() {
         let goal = shared.written.load(Ordering::Relaxed) + WRITES_BETWEEN;
         shared.allowed.store(goal + 3 * WRITES_BETWEEN, Ordering::Relaxed);
         let has_failed = || writers.iter().any(tokio::task::JoinHandle::is_finished);
-        let is_done = || (has_failed() || shared.written.load(Ordering::Relaxed) >= goal).then_some(());
-        wait::within("more writes", TIMEOUT, is_done).unwrap();
+        await_goal(&shared.written, goal, has_failed);
     };
 
     await_more();

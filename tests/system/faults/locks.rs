@@ -15,7 +15,7 @@ use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Clocks, Cluster, Link, wait};
 
 use crate::lease_times::{self, Violation};
-use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, await_count, rounds};
 
 const CLIENTS: u64 = 4;
 const TTL_MS: u64 = 3_000;
@@ -153,12 +153,7 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
             })
         })
         .collect();
-    let await_more = || {
-        let goal = shared.turns.load(Ordering::Relaxed) + TURNS_BETWEEN;
-        let has_failed = || clients.iter().any(tokio::task::JoinHandle::is_finished);
-        let is_done = || (has_failed() || shared.turns.load(Ordering::Relaxed) >= goal).then_some(());
-        wait::within("more turns", TIMEOUT, is_done).unwrap();
-    };
+    let await_more = || await_count(&clients, &shared.turns, TURNS_BETWEEN);
     let mut operator = runtime.block_on(client::Cluster::connect(config)).unwrap();
     runtime.block_on(operator.log_in()).unwrap().unwrap();
     let mut call = |command| runtime.block_on(operator.call(&command)).unwrap().unwrap();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use vaylix_client::protocol::{self as client, ClusterConfig, Config, Credentials, Endpoint};
 use vaylix_proto::Reply;
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
-use vaylix_testkit::{Cluster, ContinuousWriters, wait};
+use vaylix_testkit::{Cluster, ContinuousWriters};
 
-use crate::trial::{SLOW_ELECTIONS, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{SLOW_ELECTIONS, TIMEOUT, assert_same_state, await_goal, rounds};
 
 /// Writers, and writes that must be acknowledged to them before and after each move.
 const WRITERS: usize = 4;
@@ -46,10 +46,7 @@ async fn write(config: ClusterConfig, number: usize, tally: Arc<Tally>) {
 impl Tally {
     fn await_more(&self) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + WRITES_AROUND;
-        wait::within("more writes are acknowledged", TIMEOUT, || {
-            (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .unwrap();
+        await_goal(&self.acknowledged, goal, || false);
     }
 }
 

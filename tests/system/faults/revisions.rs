@@ -11,7 +11,7 @@ use vaylix_proto::{Command, Compare, Dump, Operand, Relation, Reply, SetOptions,
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, Link, http, wait};
 
-use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, await_count, call, rounds};
 
 const CLIENTS: u64 = 4;
 const KEYS: u64 = 5;
@@ -240,14 +240,7 @@ fn revisions_explain_what_clients_saw() {
             })
         })
         .collect();
-    let await_more = || {
-        let goal = shared.answered.load(Ordering::Relaxed) + ANSWERS_BETWEEN;
-        let has_failed = || clients.iter().any(tokio::task::JoinHandle::is_finished);
-        wait::within("more answers", TIMEOUT, || {
-            (has_failed() || shared.answered.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .unwrap();
-    };
+    let await_more = || await_count(&clients, &shared.answered, ANSWERS_BETWEEN);
     for _ in 0..rounds() {
         await_more();
         let leader = cluster.leader();

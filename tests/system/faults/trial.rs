@@ -109,11 +109,17 @@ pub(crate) fn kill_leaders(cluster: &mut Cluster, kills: u32, await_progress: im
 
 /// Waits until tasks have counted `more`, or one of them has failed.
 pub(crate) fn await_count<T>(tasks: &[JoinHandle<T>], count: &AtomicU64, more: u64) {
-    let goal = count.load(Ordering::Relaxed) + more;
-    wait::until("the clients go on", || {
-        let has_failed = tasks.iter().any(JoinHandle::is_finished);
-        (has_failed || count.load(Ordering::Relaxed) >= goal).then_some(())
-    });
+    await_goal(count, count.load(Ordering::Relaxed) + more, || tasks.iter().any(JoinHandle::is_finished));
+}
+
+/// Waits until a count reaches the goal, or its clients have failed. Each step has its own timeout, so stuck
+/// clients fail the test, and a slow machine does not.
+pub(crate) fn await_goal(count: &AtomicU64, goal: u64, has_failed: impl Fn() -> bool) {
+    for step in count.load(Ordering::Relaxed) + 1..=goal {
+        wait::until("the clients go on", || {
+            (has_failed() || count.load(Ordering::Relaxed) >= step).then_some(())
+        });
+    }
 }
 
 /// A client of the current leader. Its commands may be executed twice.

@@ -12,7 +12,7 @@ use vaylix_testkit::watcher::{LAST_KEY, Plan};
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, Link, Watcher, wait};
 
-use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, call, rounds};
+use crate::trial::{FAST_ELECTIONS, TIMEOUT, assert_same_state, await_count, call, rounds};
 
 const WRITERS: u64 = 3;
 const KEYS: u64 = 20;
@@ -88,12 +88,7 @@ fn watchers_get_every_change_in_order_or_the_state_again() {
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| runtime.spawn(write(config.clone(), Arc::clone(&shared), writer)))
         .collect();
-    let await_more = || {
-        let goal = shared.written.load(Ordering::Relaxed) + WRITES_BETWEEN;
-        let has_failed = || writers.iter().any(tokio::task::JoinHandle::is_finished);
-        let is_done = || (has_failed() || shared.written.load(Ordering::Relaxed) >= goal).then_some(());
-        wait::within("more writes", TIMEOUT, is_done).unwrap();
-    };
+    let await_more = || await_count(&writers, &shared.written, WRITES_BETWEEN);
 
     for _ in 0..rounds() {
         await_more();

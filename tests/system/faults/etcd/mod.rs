@@ -60,20 +60,20 @@ fn number(value: &[u8]) -> i64 {
 }
 
 /// Waits until the native client, and the etcd clients of all nodes but the broken one, have more answers.
+/// Each answer has its own timeout, so a stuck client fails the test, and a slow machine does not.
 fn await_answers(shared: &Shared, clients: &[JoinHandle<Record>], broken: Option<usize>) {
     let count = |client: usize| shared.answers[client].load(Ordering::Relaxed);
     let served = (0..=NODES).filter(|client| Some(*client) != broken);
-    let goals: Vec<_> = served.map(|client| (client, count(client) + ANSWERS_BETWEEN)).collect();
-    let missing = || Vec::from_iter(goals.iter().map(|(client, goal)| goal.saturating_sub(count(*client))));
+    let earlier: Vec<_> = served.map(|client| (client, count(client))).collect();
+    let gained = || Vec::from_iter(earlier.iter().map(|(client, before)| count(*client) - before));
 
-    let begun = Instant::now();
-    let outcome = wait::within("all clients get more answers", TIMEOUT, || {
-        assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");
-        missing().iter().all(|count| *count == 0).then_some(())
-    });
-    // A stuck client lacks all of its answers, and a slow one only some.
-    println!("broken node {broken:?}: after {:?}, the other clients lack {:?}", begun.elapsed(), missing());
-    outcome.unwrap();
+    for goal in 1..=ANSWERS_BETWEEN {
+        let outcome = wait::within("all clients get another answer", TIMEOUT, || {
+            assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");
+            gained().iter().all(|count| *count >= goal).then_some(())
+        });
+        outcome.unwrap_or_else(|error| panic!("{error}; broken node: {broken:?}, answers: {:?}", gained()));
+    }
 }
 
 fn break_things(cluster: &mut Cluster, await_answers: impl Fn(Option<usize>)) {
