@@ -130,8 +130,8 @@ pub(crate) fn left_behind(rules: &Rules, earlier: &Aliases, moved: &str, new_url
     let is_affected = |issuer| issuer == moved || earlier.urls.get(issuer).is_some_and(|url| url == new_url);
     let warning = |((issuer, user), reset_at_ms)| {
         format!(
-            "the reset of {} for user {user} of {issuer} does not follow a change of the URL; run \
-             `vaylixctl trust reset` for each present or new rule that matches a JWT that it has ended",
+            "the reset of {} for user {user} of {issuer} may not cover its JWTs after this change of the URL; \
+             run `vaylixctl trust reset` for each present or new rule that matches a JWT that it has ended",
             timestamp(reset_at_ms)
         )
     };

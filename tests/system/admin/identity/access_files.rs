@@ -114,7 +114,7 @@ fn a_new_url_for_an_issuer_warns_of_the_resets_of_both_urls() {
         ctl::run(&server, &format!("issuer set {name} {url} --audience {AUDIENCE} --keys-file {keys}"))
             .failed(0, "")
     };
-    let warning = "for user web of corp does not follow a change of the URL";
+    let warning = "for user web of corp may not cover its JWTs after this change of the URL";
     set("corp", &provider.url);
     set("mistyped", "https://one.test");
     create_user(&server, "web");
