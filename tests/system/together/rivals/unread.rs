@@ -15,6 +15,10 @@ const WINDOW_UPDATE: u8 = 8;
 /// The field `:status: 200` in HPACK.
 const STATUS_OK: u8 = 0x88;
 
+/// The most requests that are sent together. The server resets an unread response after 45 s, and a busy
+/// machine needs longer than that for thousands of round trips.
+const BATCH_LEN_MAX: usize = 32;
+
 pub(super) struct Unread {
     connection: TcpStream,
     authorization: String,
@@ -35,6 +39,15 @@ impl Unread {
 
     /// Sends the request `VERB PATH`, and returns whether it succeeds. Then the response has filled its window.
     pub(super) fn send(&mut self, request: &str, body: &str) -> Result<bool> {
+        self.write_request(request, body)?;
+        if self.receive(HEADERS)?[0] != STATUS_OK {
+            return Ok(false);
+        }
+        self.receive_data(self.window_bytes.into())?;
+        Ok(true)
+    }
+
+    fn write_request(&mut self, request: &str, body: &str) -> Result<()> {
         let (verb, path) = request.split_once(' ').expect("a verb and a path");
         let fields = [
             (":method", verb),
@@ -51,12 +64,7 @@ impl Unread {
         self.connection.write_all(
             &[frame(HEADERS, 4, stream, &head), frame(DATA, 1, stream, body.as_bytes())].concat(),
         )?;
-
-        if self.receive(HEADERS)?[0] != STATUS_OK {
-            return Ok(false);
-        }
-        self.receive_data(self.window_bytes.into())?;
-        Ok(true)
+        Ok(())
     }
 
     /// Reads so many more bytes of the first response.
@@ -76,9 +84,18 @@ impl Unread {
 
     /// Repeats a request until it is refused. At least `count_min` must succeed.
     pub(super) fn take_share(&mut self, request: &str, body: &str, count_min: usize) -> Result<()> {
+        assert_eq!(self.window_bytes, 0, "only the heads are read");
         let mut count = 0;
-        while self.send(request, body)? {
-            count += 1;
+        loop {
+            // The last ones go singly, so that requests in flight cannot cause the refusal.
+            let batch_len = count_min.saturating_sub(count).clamp(1, BATCH_LEN_MAX);
+            (0..batch_len).try_for_each(|_| self.write_request(request, body))?;
+            let heads = (0..batch_len).map(|_| self.receive(HEADERS)).collect::<Result<Vec<_>>>()?;
+            let accepted = heads.iter().filter(|head| head[0] == STATUS_OK).count();
+            count += accepted;
+            if accepted < batch_len {
+                break;
+            }
         }
         ensure!(count >= count_min, "{request} is refused after {count} responses");
         Ok(())
