@@ -120,22 +120,23 @@ pub(crate) fn at_risk(present: &Rules) -> Vec<String> {
     latest(present).into_iter().map(warning).collect()
 }
 
-/// The warnings for an issuer that gets another URL. Its rules take their resets away from the JWTs of the
-/// earlier URL, and inherit none for those of the new one.
-pub(crate) fn left_behind(rules: &Rules, earlier: &Aliases, moved: &str, new_url: &str) -> Vec<String> {
-    if earlier.urls.get(moved).is_none_or(|url| url == new_url) {
+/// The warnings for new settings of an existing issuer. With another URL, its resets no longer cover the earlier
+/// JWTs. And its rules may now accept JWTs that were reset under another name for its URL.
+pub(crate) fn left_behind(rules: &Rules, earlier: &Aliases, changed: &str, url: &str) -> Vec<String> {
+    if !earlier.urls.contains_key(changed) {
         return Vec::new();
     }
 
-    let is_affected = |issuer| issuer == moved || earlier.urls.get(issuer).is_some_and(|url| url == new_url);
+    let has_url = |issuer: &str| earlier.urls.get(issuer).is_some_and(|own| own == url);
+    let is_affected = |issuer: &str| if issuer == changed { !has_url(issuer) } else { has_url(issuer) };
     let warning = |((issuer, user), reset_at_ms)| {
         format!(
-            "the reset of {} for user {user} of {issuer} may not cover its JWTs after this change of the URL; \
-             run `vaylixctl trust reset` for each present or new rule that matches a JWT that it has ended",
+            "the reset of {} for user {user} of {issuer} may not cover its JWTs after this change; run \
+             `vaylixctl trust reset` for each present or new rule that matches a JWT that it has ended",
             timestamp(reset_at_ms)
         )
     };
-    latest(rules).into_iter().filter(|((issuer, _), _)| is_affected(*issuer)).map(warning).collect()
+    latest(rules).into_iter().filter(|((issuer, _), _)| is_affected(issuer)).map(warning).collect()
 }
 
 /// The warnings for a plan.

@@ -20,7 +20,7 @@ pub(in crate::commands) async fn run(mut session: Session, verb: &IssuerVerb) ->
             let (rules, earlier) = resets::before_change(&mut session).await?;
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let Issuer { name, url, key_ids, .. } = answer.issuer.clone().unwrap_or_default();
-            resets::warn_of_new_url(&rules, &earlier, &name, &url)?;
+            resets::warn_of_settings(&rules, &earlier, &name, &url)?;
             let text = format!("issuer {name} is set: {url}, with {}", keys(key_ids.len() as u64));
             session.ui.show(&answer, &escaped(&text))
         }

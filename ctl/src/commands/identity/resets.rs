@@ -41,7 +41,7 @@ pub(super) async fn before_change(session: &mut Session) -> Result<(Vec<TrustRul
 }
 
 /// `url` is the one that the leader has stored, because `--kubernetes` names none.
-pub(super) fn warn_of_new_url(
+pub(super) fn warn_of_settings(
     rules: &[TrustRule],
     earlier: &Aliases,
     issuer: &str,

@@ -104,7 +104,7 @@ fn a_reviewer_sees_the_effects_of_a_reset_under_another_name() {
 }
 
 #[test]
-fn a_new_url_for_an_issuer_warns_of_the_resets_of_both_urls() {
+fn new_settings_of_an_issuer_warn_of_the_resets_that_they_can_bypass() {
     let provider = Provider::start();
     let server = Server::start(&[]).unwrap();
     let keys = tempfile::NamedTempFile::new().unwrap();
@@ -114,7 +114,7 @@ fn a_new_url_for_an_issuer_warns_of_the_resets_of_both_urls() {
         ctl::run(&server, &format!("issuer set {name} {url} --audience {AUDIENCE} --keys-file {keys}"))
             .failed(0, "")
     };
-    let warning = "for user web of corp may not cover its JWTs after this change of the URL";
+    let warning = "for user web of corp may not cover its JWTs after this change";
     set("corp", &provider.url);
     set("mistyped", "https://one.test");
     create_user(&server, "web");
@@ -129,6 +129,8 @@ fn a_new_url_for_an_issuer_warns_of_the_resets_of_both_urls() {
 
     assert!(set("mistyped", &provider.url).contains(warning));
     assert_eq!(user_of(&server, &stolen).as_deref(), Ok("web"));
+    // Other keys or another audience could have had the same effect.
+    assert!(set("mistyped", &provider.url).contains(warning));
     assert!(set("corp", "https://three.test").contains(warning));
 }
 
