@@ -18,7 +18,7 @@ use vaylix_testkit::{Cluster, Link, wait};
 
 use self::connection::Connection;
 use crate::rules::RuleChanges;
-use crate::trial::{Client, FAST_ELECTIONS, TIMEOUT, assert_same_state, rounds};
+use crate::trial::{Client, FAST_ELECTIONS, assert_same_state, await_goal, rounds};
 
 const NODES: usize = 3;
 /// The keys of the test, in their order. All begin with [`PREFIX`].
@@ -60,19 +60,16 @@ fn number(value: &[u8]) -> i64 {
 }
 
 /// Waits until the native client, and the etcd clients of all nodes but the broken one, have more answers.
-/// Each answer has its own timeout, so a stuck client fails the test, and a slow machine does not.
 fn await_answers(shared: &Shared, clients: &[JoinHandle<Record>], broken: Option<usize>) {
-    let count = |client: usize| shared.answers[client].load(Ordering::Relaxed);
+    let has_failed = || clients.iter().any(JoinHandle::is_finished);
     let served = (0..=NODES).filter(|client| Some(*client) != broken);
-    let earlier: Vec<_> = served.map(|client| (client, count(client))).collect();
-    let gained = || Vec::from_iter(earlier.iter().map(|(client, before)| count(*client) - before));
+    let goal = |client: usize| shared.answers[client].load(Ordering::Relaxed) + ANSWERS_BETWEEN;
+    let goals: Vec<_> = served.map(|client| (client, goal(client))).collect();
 
-    for goal in 1..=ANSWERS_BETWEEN {
-        let outcome = wait::within("all clients get another answer", TIMEOUT, || {
-            assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");
-            gained().iter().all(|count| *count >= goal).then_some(())
-        });
-        outcome.unwrap_or_else(|error| panic!("{error}; broken node: {broken:?}, answers: {:?}", gained()));
+    for (client, goal) in goals {
+        println!("broken node {broken:?}: waiting for client {client}");
+        await_goal(&shared.answers[client], goal, has_failed);
+        assert!(!has_failed(), "a client has failed");
     }
 }
 
