@@ -113,11 +113,13 @@ pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Error> {
     Ok(stdout.flush()?)
 }
 
-/// Writes to standard error. The command goes on if the reader has gone: a broken pipe would end it with the
-/// status 0, before its work is done.
+/// Writes to standard error. The command goes on if the reader has gone or the disk is full. Otherwise a broken
+/// pipe would end it with the status 0 before its work is done, and a warning could fail a completed change.
 pub(crate) fn print_status(text: &str) -> io::Result<()> {
+    use io::ErrorKind::{BrokenPipe, QuotaExceeded, StorageFull};
+
     match writeln!(io::stderr().lock(), "{text}") {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        Err(error) if matches!(error.kind(), BrokenPipe | StorageFull | QuotaExceeded) => Ok(()),
         outcome => outcome,
     }
 }

@@ -382,16 +382,19 @@ fn a_slip_gets_advice_and_shows_no_secret() {
 }
 
 #[test]
-fn the_work_is_done_although_the_reader_of_the_warnings_has_gone() {
-    let desk = Desk::new();
-    desk.write("a.env", "A=1");
-    desk.run("key put old 1").ok();
-    for line in ["key apply a.env --prefix shop --yes", "key delete old --yes"] {
-        let (reader, writer) = std::io::pipe().unwrap();
-        drop(reader);
-        assert!(desk.command(line).stderr(writer).output().unwrap().status.success());
+#[cfg(target_os = "linux")]
+fn the_work_is_done_although_the_warnings_cannot_be_written() {
+    let closed_pipe = || Stdio::from(std::io::pipe().unwrap().1);
+    let full_disk = || Stdio::from(std::fs::File::options().write(true).open("/dev/full").unwrap());
+    for stderr in [closed_pipe, full_disk] {
+        let desk = Desk::new();
+        desk.write("a.env", "A=1");
+        desk.run("key put old 1").ok();
+        for line in ["key apply a.env --prefix shop --yes", "key delete old --yes"] {
+            assert!(desk.command(line).stderr(stderr()).output().unwrap().status.success(), "{line}");
+        }
+        assert_eq!(desk.keys(), json!({"shopA": "1"}));
     }
-    assert_eq!(desk.keys(), json!({"shopA": "1"}));
 }
 
 #[test]
