@@ -46,6 +46,8 @@ pub(crate) struct Election {
     leader_disconnected: tokio::sync::Notify,
     /// Allows one election at a time, and none while the vote cannot be stored.
     election_lock: tokio::sync::Mutex<()>,
+    /// The request of the vote round in progress.
+    candidacy: parking_lot::Mutex<Option<VoteRequest<u64>>>,
 }
 
 impl Election {
@@ -55,8 +57,8 @@ impl Election {
         health: Arc<Health>,
         replication: Arc<Replication>,
     ) -> Arc<Self> {
-        let (leader_disconnected, election_lock) = Default::default();
-        Arc::new(Self { local, peers, health, replication, leader_disconnected, election_lock })
+        let (leader_disconnected, election_lock, candidacy) = Default::default();
+        Arc::new(Self { local, peers, health, replication, leader_disconnected, election_lock, candidacy })
     }
 
     /// Starts an election whenever one is due. Runs until the node stops.
@@ -195,6 +197,7 @@ impl Election {
         // A follower votes for no other node during its leader's lease. A leader may vote for the target of a transfer.
         if self.local.lacks_committed_entries(request.last_log_id)
             || !self.local.state.is_elected() && self.has_live_leader(self.local.timing.lease()).await
+            || self.has_better_candidacy(&request)
         {
             let vote = self.local.raft.metrics().borrow().vote;
             return Ok(VoteResponse::new(vote, self.local.last_log(), false));

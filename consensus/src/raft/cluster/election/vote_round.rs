@@ -10,8 +10,11 @@
 //! voters store theirs, because two slow writes in a row would prolong every election.
 //!
 //! openraft gets the collected answers only for an identical request: the same term and the same last log id.
-//! This node's own vote counts only when openraft casts it. If this node first votes for another candidate in
-//! that term, openraft moves to a later term, and the answers do not match.
+//! This node's own vote counts only when openraft casts it. If this node first votes for another candidate, it
+//! ends its round.
+//!
+//! Two nodes can be in a round at once, and openraft knows of neither candidacy. Each would grant the other's vote,
+//! and neither would win. So a node in a round refuses votes that are lower than its own, by term and then node id.
 //!
 //! openraft can still have an older candidacy from a long election. Answers to that candidacy are dropped
 //! once this node has asked for votes in a later term. Otherwise it would lead in a term that its voters have left.
@@ -40,7 +43,29 @@ use crate::transport::PeerCall;
 /// How long a slow disk works on the vote before the voters are asked. A disk that refuses the write does so sooner.
 const SLOW_DISK_HEAD_START: Duration = Duration::from_millis(10);
 
+/// Makes the request of a round known to [`Election::has_better_candidacy`], until it is dropped.
+struct Candidacy<'a>(&'a Election);
+
+impl<'a> Candidacy<'a> {
+    fn begin(election: &'a Election, request: &VoteRequest<u64>) -> Self {
+        *election.candidacy.lock() = Some(request.clone());
+        Self(election)
+    }
+}
+
+impl Drop for Candidacy<'_> {
+    fn drop(&mut self) {
+        *self.0.candidacy.lock() = None;
+    }
+}
+
 impl Election {
+    /// Whether this node is in a round in which the sender of `request` would vote for it.
+    pub(super) fn has_better_candidacy(&self, request: &VoteRequest<u64>) -> bool {
+        let own = self.candidacy.lock();
+        own.as_ref().is_some_and(|own| own.vote > request.vote && own.last_log_id >= request.last_log_id)
+    }
+
     /// Starts an election if a majority votes for this node. Returns an error when openraft has stopped.
     ///
     /// If the node cannot store its vote, this returns only when it can, and no other election begins meanwhile.
@@ -55,25 +80,23 @@ impl Election {
 
     async fn run_round(&self) -> Result<(), Fatal<u64>> {
         self.local.applied_state.apply_pause.end("this node may become leader");
-        let begun = Instant::now();
         let own = self.local.id();
+        let voted_before = self.local.state.last_vote();
+        let has_voted_for_another = || self.local.state.last_vote() != voted_before;
         let Some((last_vote, membership)) = self.raft_state().await else { return Ok(()) };
         let vote = Vote::new(last_vote.leader_id.term + 1, own);
         let request = VoteRequest::new(vote, self.local.last_log());
-        let is_vote_unchanged = || self.local.state.last_vote() == Some(last_vote.leader_id.into());
-        let has_other_leader = || {
-            // A distant leader that hands over goes on sending heartbeats until the request for its vote has arrived.
-            self.local.state.contact.last() > begun && !is_vote_unchanged()
-        };
+        let candidacy = Candidacy::begin(self, &request);
 
         let is_disk_slow = self.health.has_slow_writes();
         let head_start = if is_disk_slow { SLOW_DISK_HEAD_START } else { self.health.disk_timeout() };
         let store = self.store_own_vote(last_vote, vote).shared();
         let may_ask = match timeout(head_start, store.clone()).await {
-            Ok(is_stored) => is_stored && !has_other_leader(),
+            Ok(is_stored) => is_stored && !has_voted_for_another(),
             Err(_elapsed) => is_disk_slow,
         };
         if !may_ask && !has_fault!(self.local.state, FailedCandidateWaitedFor) {
+            drop(candidacy);
             // If the write succeeds after all, the next round needs none.
             store.await;
             return Ok(());
@@ -82,7 +105,7 @@ impl Election {
         self.replication.replicators().votes.term.store(vote.leader_id.term, Ordering::Release);
         let (is_stored, responses) = tokio::join!(store, self.collect_votes(&membership, &request));
         let Some(responses) = responses else { return Ok(()) };
-        if !is_stored || has_other_leader() {
+        if !is_stored || has_voted_for_another() {
             return Ok(());
         }
 

@@ -56,7 +56,7 @@ async fn a_request_that_looks_for_the_leader_finds_the_successor_of_a_silent_one
         assert!(timeout(Duration::ZERO, lookup).await.is_err(), "it asks the old leader");
     }
     // The queries stay unanswered: the old leader is still cut off.
-    trio.end_process(0, 1);
+    trio.end_process(0);
     let [one, other] = lookups;
     let found = timeout(PATIENCE, async { tokio::join!(one, other) }).await.expect("they still wait");
     for (target, is_leader) in <[_; 2]>::from(found) {

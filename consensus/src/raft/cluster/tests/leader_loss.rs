@@ -13,15 +13,13 @@ async fn start() -> (Trio, usize) {
 }
 
 #[tokio::test]
-async fn either_follower_replaces_a_leader_whose_process_has_ended() {
-    for offset in [1, 2] {
-        let (mut trio, leader) = start().await;
-        assert_eq!(trio.propose(leader, trio::set("k", "before")).await, Ok(Reply::Ok));
-        trio.await_applied(leader).await;
-        let successor = (leader + offset) % 3;
-        trio.end_process(leader, successor);
-        trio.set_through(&[successor], "after").await;
-    }
+async fn the_followers_replace_a_leader_whose_process_has_ended() {
+    let (mut trio, leader) = start().await;
+    assert_eq!(trio.propose(leader, trio::set("k", "before")).await, Ok(Reply::Ok));
+    trio.await_applied(leader).await;
+    trio.end_process(leader);
+    let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+    trio.set_through(&others, "after").await;
 }
 
 #[tokio::test]
@@ -29,18 +27,11 @@ async fn a_read_waits_no_longer_for_a_leader_that_has_been_replaced() {
     let (mut trio, leader) = start().await;
     trio.await_applied(leader).await;
     trio.cut_off(leader);
-    let successor = (leader + 1) % 3;
-    let followers = [successor, (leader + 2) % 3].map(|node| trio.node(node).clone());
-    let mut reads = followers.each_ref().map(|follower| follower.read(Consistency::Linearizable));
-    for read in &mut reads {
-        assert!(timeout(ENDLESS.heartbeat, read).await.is_err(), "the leader is silent");
-    }
-
-    trio.end_process(leader, successor);
-    trio.leader_among(&[successor]).await;
-    for read in reads {
-        assert!(timeout(PATIENCE, read).await.is_ok(), "the read still waits for the former leader");
-    }
+    let follower = trio.node((leader + 1) % 3).clone();
+    let mut read = follower.read(Consistency::Linearizable);
+    assert!(timeout(ENDLESS.heartbeat, &mut read).await.is_err(), "the leader is silent");
+    trio.end_process(leader);
+    assert!(timeout(PATIENCE, read).await.is_ok());
 }
 
 /// To one follower, the leader's process seems to have ended. The other follower still hears from the leader.

@@ -150,7 +150,7 @@ async fn a_crash_between_storing_a_snapshot_and_deleting_a_conflicting_log_is_su
     trio.await_applied(0).await;
     trio.cut_off(0);
     let conflicts_up_to = append_uncommitted(&trio, 0, 20).await;
-    trio.end_process(0, 1);
+    trio.end_process(0);
     trio.heal();
     let leader = trio.set_through(&[1, 2], "before").await;
     trio.node(leader).snapshot().await.unwrap();

@@ -54,7 +54,7 @@ pub(super) const HASTY: Timing = Timing {
     election_max: Duration::from_millis(1_000),
 };
 
-/// No election timeout ends during a test, so a split vote is never retried. Allow only one candidate at a time.
+/// No election timeout ends during a test.
 pub(super) const ENDLESS: Timing = Timing {
     heartbeat: Duration::from_millis(50),
     election_min: Duration::from_secs(3_600),
@@ -87,8 +87,6 @@ struct TestNetwork {
     blocked: Mutex<Option<[usize; 2]>>,
     /// The senders and receivers of calls that a firewall drops. Calls in the other direction pass.
     dropped: Mutex<BTreeSet<(usize, usize)>>,
-    /// If set, the requests of all other nodes for votes and pre-votes fail.
-    only_candidate: Mutex<Option<usize>>,
     /// Nodes that get every message but log entries and snapshots.
     starved: Mutex<BTreeSet<usize>>,
     /// Lost messages of snapshot transfers; `None` if none is to get lost.
@@ -331,11 +329,7 @@ impl Trio {
     }
 
     /// Crashes a node and closes its connections, as the kernel does when a process ends.
-    ///
-    /// From now on, only `successor` can be elected. On a busy machine both followers could otherwise become
-    /// candidates at once, split the vote, and wait for an election timeout.
-    pub(super) fn end_process(&mut self, node: usize, successor: usize) {
-        *self.network.only_candidate.lock() = Some(successor);
+    pub(super) fn end_process(&mut self, node: usize) {
         let identity = self.rpc_handler(node).identity();
         self.crash(node);
         for handler in self.network.handlers.lock().iter().flatten() {
@@ -510,9 +504,6 @@ impl TestNetwork {
             peer.address.parse().map_err(|_| Unreachable::new(format!("{} is no node", peer.address)))?;
         if self.is_blocked(own, to) {
             return Err(Unreachable::new("connection refused"));
-        }
-        if call == PeerCall::Vote && self.only_candidate.lock().is_some_and(|candidate| candidate != own) {
-            return Err(Unreachable::new("the test has chosen another candidate"));
         }
         if self.dropped.lock().contains(&(own, to)) {
             return std::future::pending().await;

@@ -5,7 +5,27 @@ use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep};
 
 use super::injected_faults::request_vote;
-use super::trio::{HASTY, PATIENCE, Trio};
+use super::trio::{ENDLESS, HASTY, PATIENCE, Trio};
+
+/// No election timeout ends here, so there is no second attempt.
+#[tokio::test]
+async fn the_higher_of_two_simultaneous_candidates_wins() {
+    let mut trio = Trio::start([ENDLESS; 3]).await;
+    trio.await_applied(0).await;
+    let term = trio.node(0).status().term;
+    trio.crash(0);
+    // After a restart, a follower no longer honours the lease of its leader.
+    for node in [1, 2] {
+        trio.restart(node).await;
+    }
+    sleep(ENDLESS.heartbeat).await;
+
+    let [one, other] = [1, 2].map(|node| trio.rpc_handler(node).0.election.clone());
+    tokio::try_join!(one.run_election(), other.run_election()).unwrap();
+    let leader = trio.set_through(&[1, 2], "after").await;
+    assert_eq!(Some(leader), [1, 2].into_iter().max_by_key(|node| trio.rpc_handler(*node).0.local.id()));
+    assert_eq!(trio.node(leader).status().term, term + 1);
+}
 
 /// The voter granted the later vote while openraft was winning an earlier election.
 #[tokio::test]
