@@ -12,6 +12,16 @@ use crate::{Consistency, Obstacle, ReadError};
 /// The follower with short timeouts.
 const VICTIM: usize = 2;
 
+/// A follower serves stale reads only after it has learned the commit index and the time from its leader.
+async fn start() -> Trio {
+    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    until("the follower serves stale reads", || {
+        trio.node(VICTIM).read(Consistency::Stale).now_or_never()?.ok()
+    })
+    .await;
+    trio
+}
+
 async fn expect_stall_and_recovery(trio: &Trio) {
     let victim = trio.node(VICTIM);
     let term = trio.node(0).status().term;
@@ -27,7 +37,7 @@ async fn expect_stall_and_recovery(trio: &Trio) {
 
 #[tokio::test]
 async fn a_follower_that_gets_only_heartbeats_is_stalled_until_it_has_caught_up() {
-    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    let trio = start().await;
     trio.starve(VICTIM);
     assert_eq!(trio.propose(0, trio::set("k", "v")).await, Ok(Reply::Ok));
     expect_stall_and_recovery(&trio).await;
@@ -35,14 +45,14 @@ async fn a_follower_that_gets_only_heartbeats_is_stalled_until_it_has_caught_up(
 
 #[tokio::test]
 async fn a_follower_that_cannot_connect_to_its_leader_is_stalled() {
-    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    let trio = start().await;
     trio.drop_calls(VICTIM, 0);
     expect_stall_and_recovery(&trio).await;
 }
 
 #[tokio::test]
 async fn a_follower_that_reaches_only_the_other_follower_is_stalled() {
-    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    let trio = start().await;
     trio.drop_calls(VICTIM, 0);
     trio.drop_calls(0, VICTIM);
     expect_stall_and_recovery(&trio).await;
@@ -50,7 +60,7 @@ async fn a_follower_that_reaches_only_the_other_follower_is_stalled() {
 
 #[tokio::test]
 async fn a_follower_behind_a_firewall_learns_from_its_leader_that_it_is_left_out() {
-    let trio = Trio::start([CALM, CALM, HASTY]).await;
+    let trio = start().await;
     trio.drop_calls(0, VICTIM);
     trio.drop_calls(1, VICTIM);
     let health = trio.rpc_handler(VICTIM).0.health.clone();
