@@ -95,10 +95,16 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     for number in 0..40 {
         cluster.set(&format!("large{number}"), &noise(200_000, number));
     }
-    let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
-    write(&cluster, b"later");
+    // A node may delete its history on a full disk, so each attempt needs a time of its own.
+    let prepare_attempt = || {
+        write(&cluster, b"old");
+        let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
+        write(&cluster, b"later");
+        arguments
+    };
 
     // The disk is full before the request, and then fills up during the restore.
+    let arguments = prepare_attempt();
     mount.fill();
     let refusal = recover(&cluster.nodes[0], &arguments).failed(REFUSED, "SRV-030");
     // The plan refuses for lack of space, unless the node has just freed some of its own files, or its history.
@@ -107,11 +113,7 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     mount.free();
     expect_one_cluster(&cluster, b"later");
 
-    // On the full disk, the node may have deleted the history with the first time.
-    write(&cluster, b"old");
-    let arguments = format!("--from n1 --at {} --yes", last_change(&cluster));
-    write(&cluster, b"later");
-
+    let arguments = prepare_attempt();
     let Some(breakpoint) = Breakpoint::set(&cluster.nodes[0], "mkdir", "recovery.staging") else { return };
     let operator = Process::spawn(command(&cluster.nodes[0], &arguments)).unwrap();
     breakpoint.wait();
@@ -123,7 +125,7 @@ fn a_disk_without_room_for_the_restore_leaves_the_old_cluster_intact() {
     assert!(!cluster.data_dir(0).join("recovery.staging").exists());
     until("the audit event", || audit_log(&cluster.nodes[1]).contains("recovery_abandoned").then_some(()));
 
-    recover(&cluster.nodes[0], &arguments).ok();
+    recover(&cluster.nodes[0], &prepare_attempt()).ok();
     expect_one_cluster(&cluster, b"old");
 }
 
