@@ -145,6 +145,9 @@ class Providers:
             variables.update(FLAGD_TLS="true", FLAGD_SERVER_CERT_PATH=ca)
             # The default of half a second would make each check depend on the load of the machine.
             variables.update(FLAGD_DEADLINE_MS="60000")
+        if name == "go-rpc":
+            # By default it closes its stream every ten minutes, and misses a deletion until it reconnects.
+            variables.update(FLAGD_STREAM_DEADLINE_MS="0")
         if name.endswith("in-process"):
             variables.update(FLAGD_RESOLVER="in-process", API_TOKEN=self._reader)
         return Provider(name, COMMANDS[name], variables)
