@@ -16,7 +16,7 @@ ARG BUILDER_IMAGE
 ARG RUNTIME_IMAGE
 ARG BINARIES=build
 
-FROM ${BUILDER_IMAGE:-docker.io/library/rust:1.95.0-trixie} AS build
+FROM ${BUILDER_IMAGE:-docker.io/library/rust:1.100.1-trixie} AS build
 ARG PROFILE=release
 ARG GIT_SHA=unknown
 WORKDIR /src

@@ -47,7 +47,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests make network namespaces and boot systems. They also need a process that reaps orphans.
       options: --privileged --init
     steps:
@@ -83,7 +83,7 @@ jobs:
     timeout-minutes: 120
     container:
       # Debian 12: the programs need no newer C library than this one's.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v6

@@ -22,7 +22,7 @@ use crate::reads::{DefaultReads, is_under_lock};
 use crate::render::Renderer;
 use crate::settings::{Settings, library_options};
 use crate::tasks::locking::settle;
-use crate::tasks::program::{end_like, status_after, status_of};
+use crate::tasks::program::{raise_signal_of, status_after, status_of};
 use crate::tasks::watching::Subject;
 
 /// The end of the message when the default password was refused.
@@ -452,7 +452,7 @@ impl Session {
             // Ctrl-C ends the client, as it did before the watch.
             let Some(answer) = answer else {
                 let status = status_after(Signal::INT);
-                end_like(status);
+                raise_signal_of(status);
                 std::process::exit(status_of(status).into())
             };
             answer

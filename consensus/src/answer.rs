@@ -42,8 +42,8 @@ impl Committed {
 struct Buffer {
     /// Set when the worker has answered, or has dropped the job without an answer.
     is_final: bool,
-    answers: SmallVec<[Option<Answer>; 1]>,
-    wakers: SmallVec<[Waker; 1]>,
+    answers: SmallVec<Option<Answer>, 1>,
+    wakers: SmallVec<Waker, 1>,
 }
 
 /// A proposal in progress; a future of its answer.

@@ -97,7 +97,7 @@ fn listed_addresses(bound: SocketAddr, advertised: &str) -> [Option<String>; 2] 
     let ip = host.parse::<IpAddr>().ok();
     let is_local = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
     if bound.ip().is_unspecified() {
-        let announced = Some(address.clone()).filter(|_| !ip.is_some_and(|ip| ip.is_unspecified()));
+        let announced = ip.is_none_or(|ip| !ip.is_unspecified()).then(|| address.clone());
         return [announced.clone(), announced.filter(|_| !is_local)];
     }
     let listens_there = ip.map_or(is_local == bound.ip().is_loopback(), |ip| ip == bound.ip());

@@ -463,7 +463,7 @@ struct Flaky {
 impl Flaky {
     fn next_result(&self) -> io::Result<()> {
         let take = |count: &AtomicUsize| {
-            count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+            count.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
         };
         if take(&self.succeeds) || !take(&self.fails) {
             Ok(())

@@ -805,7 +805,7 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
     let read = || {
         let (revision, rest) = id.split_once('-')?;
         let (count, hash) = rest.split_once('-')?;
-        Some((revision.parse().ok()?, count.parse().ok()?, hash)).filter(|_| hash.len() == 2 * HASH_BYTES)
+        (hash.len() == 2 * HASH_BYTES).then_some((revision.parse().ok()?, count.parse().ok()?, hash))
     };
     read().ok_or_else(|| invalid("invalid plan id"))
 }

@@ -45,7 +45,6 @@ pub struct FlagEvent {
 
 impl Flags {
     /// Follows a set without its rules; an empty `set` means the only one that the user may evaluate.
-    #[must_use]
     pub fn events<'a>(&'a self, caller: Caller, set: &'a str) -> CallFuture<'a, FlagEvents> {
         Box::pin(async move {
             let stream = self.follow(caller, OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;

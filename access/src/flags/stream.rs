@@ -29,7 +29,6 @@ pub struct FlagStream {
 
 impl Flags {
     /// Follows a set with its rules; an empty `set` means the only one that the user may read.
-    #[must_use]
     pub fn stream<'a>(&'a self, caller: Caller, set: &'a str) -> CallFuture<'a, FlagStream> {
         self.follow(caller, OperationKind::ReadFlags, set, Permission::Read)
     }

@@ -138,6 +138,12 @@ pub(crate) fn exited(code: u8) -> ExitStatus {
 /// Ends the client by the signal in `status`, or returns the exit code for it. A shell ends its script after
 /// Ctrl-C only if the command has died of the signal, and service managers count 143 as a failure.
 pub(crate) fn end_like(status: ExitStatus) -> ExitCode {
+    raise_signal_of(status);
+    status_of(status).into()
+}
+
+/// Returns only if `status` has no signal by which the client may end.
+pub(crate) fn raise_signal_of(status: ExitStatus) {
     // SIGQUIT would write a core file, and no signal ends the first process of a container.
     let is_raised = |signal: &i32| {
         [Signal::HUP, Signal::INT, Signal::TERM].map(Signal::as_raw).contains(signal)
@@ -147,7 +153,6 @@ pub(crate) fn end_like(status: ExitStatus) -> ExitCode {
         // This returns only for a signal that it does not know.
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
-    status_of(status).into()
 }
 
 /// The exit status that a shell gives a program.

@@ -191,7 +191,7 @@ pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<Get
         None => (false, false),
     };
     secrets.audit(&mut caller).await?;
-    let value = Some(found.entry.value()).filter(|_| !is_masked);
+    let value = (!is_masked).then(|| found.entry.value());
     if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
         let message = format!(
             "frame too large: the value has {} bytes, and the control plane returns at most {VALUE_BYTES_MAX}; use the data plane",

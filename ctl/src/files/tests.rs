@@ -96,6 +96,9 @@ fn each_format_keeps_the_text_of_its_values() {
         ),
         ("a.YML", "010: a\nNO: b\n~: c\nd: 'null'\ne: NULL\nf: !!str ~", "010=a|NO=b|d=null|e=|f=~|~=c"),
         ("a.yaml", "a: !!binary |\n  aGVs\n  bG8=\n", "a=hello"),
+        // The YAML specification forbids these, but earlier releases read them.
+        ("a.yaml", "a: [>=1.2, <2]", r#"a=[">=1.2","<2"]"#),
+        ("a.yaml", "a:\n- 'one\ntwo'", r#"a=["one two"]"#),
         ("a.yaml", "---\na: 1\n---\n# nothing\n", "a=1"),
         ("a.yaml --document 2", "a: !other 1\n---\nb: 2", "b=2"),
         (

@@ -60,7 +60,7 @@ struct SmallDisk(AtomicU32);
 
 impl Probe for SmallDisk {
     fn before(&self, operation: Operation, _: &Path) -> io::Result<()> {
-        let take = || self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let take = || self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         if operation == Operation::Write && take().is_err() {
             Err(io::ErrorKind::StorageFull.into())
         } else {

@@ -191,7 +191,7 @@ pub(super) fn hash_of_answer(id: u64, answer: &KeptAnswer) -> u128 {
 
 fn hash_of_numbers(kind: u8, numbers: [u64; 3], content: u128) -> u128 {
     let mut bytes = [kind; 41];
-    for (number, bytes) in numbers.iter().zip(bytes[1..25].chunks_exact_mut(8)) {
+    for (number, bytes) in numbers.iter().zip(bytes[1..25].as_chunks_mut::<8>().0) {
         bytes.copy_from_slice(&number.to_le_bytes());
     }
     bytes[25..].copy_from_slice(&content.to_le_bytes());

@@ -35,7 +35,7 @@ const JOINED_MAX: usize = NODE_MAX / 4 * 3;
 struct Fence {
     /// The [`padded`] start of `bytes`, which decides most comparisons.
     head: u128,
-    bytes: SmallVec<[u8; 16]>,
+    bytes: SmallVec<u8, 16>,
 }
 
 /// Entries in the order of their keys. A clone is cheap and never changes.
@@ -618,7 +618,7 @@ fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
 fn fence(left: &Entry, right: &Entry) -> Fence {
     let (left, right) = (left.key_bytes(), right.key_bytes());
     let bytes = &right[..=shared_len(left, right)];
-    Fence { head: u128::from_be_bytes(padded(bytes)), bytes: SmallVec::from_slice(bytes) }
+    Fence { head: u128::from_be_bytes(padded(bytes)), bytes: bytes.into() }
 }
 
 /// The length of the common prefix of two keys.

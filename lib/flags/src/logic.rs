@@ -107,7 +107,7 @@ fn variable(arguments: Vec<Value>) -> Value {
             json!({ "var": [path, { SEARCHED: [default.first()] }] })
         }
         [] => json!({ "var": [] }),
-        // A computed path has no default, so nothing tells whether the property was there.
+        // A computed path always pays for the search, even if the property is there.
         _ => json!({ SEARCHED: [{ "var": arguments }] }),
     }
 }

@@ -139,6 +139,24 @@ fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
 }
 
 #[test]
+fn a_computed_property_name_can_have_a_default() {
+    let rule = json!({ "var": [{ "cat": ["plans.", { "var": "team" }] }, "false"] });
+    for (team, expected) in [("shop", "on"), ("search", "false")] {
+        let context = json!({ "team": team, "plans": { "shop": "on" } });
+        assert_eq!(result(&rule, &context).as_deref(), Ok(expected), "{team}");
+    }
+}
+
+#[test]
+fn arithmetic_fails_on_any_text_that_is_not_a_finite_number() {
+    let rule = json!({ "<": [{ "+": [{ "var": "age" }, 10] }, 5] });
+    let failure = result(&rule, &json!({ "age": "abc" })).unwrap_err();
+    for age in ["NaN", "inf"] {
+        assert_eq!(result(&rule, &json!({ "age": age })).as_ref(), Err(&failure), "{age}");
+    }
+}
+
+#[test]
 fn costly_rules_end_and_large_contexts_are_refused() {
     let (list, all) = (Vec::from_iter(0..1000), json!({ "var": "accumulator" }));
     let nested = (0..5).fold(json!(false), |inner, _| json!({ "some": [list, inner] }));

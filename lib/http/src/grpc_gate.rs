@@ -107,7 +107,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::Notify;
     use tokio_rustls::rustls::server::Acceptor;
-    use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, crypto};
+    use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
     use super::*;
     use crate::streams::tests::{HEADERS, SETTINGS, frame, next_frame};
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn with_tls_the_offered_protocols_tell_a_client_of_grpc() {
         let is_grpc = |protocols: &[&str]| {
-            let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+            let builder = ClientConfig::builder_with_provider(vaylix_tls::provider());
             let builder = builder.with_safe_default_protocol_versions().unwrap();
             let mut config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
             config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();

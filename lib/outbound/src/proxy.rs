@@ -12,7 +12,7 @@ impl Proxies {
     /// Connects to every address directly.
     #[must_use]
     pub fn none() -> Self {
-        Self(Matcher::builder().build())
+        Self(Matcher::builder().build_lossy())
     }
 
     /// Reads the variables, in capitals or else in small letters.
@@ -34,7 +34,7 @@ impl Proxies {
         };
         let http = proxy("HTTP_PROXY").unwrap_or_default();
         let https = proxy("HTTPS_PROXY").unwrap_or_default();
-        Self(Matcher::builder().http(http).https(https).no(exempt).build())
+        Self(Matcher::builder().http(http).https(https).no(exempt).build_lossy())
     }
 
     /// The proxy for this address, if it has one.

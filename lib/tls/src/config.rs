@@ -260,7 +260,9 @@ impl fmt::Debug for TlsConfig {
     }
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// The cryptography of every TLS connection.
+#[allow(deprecated, reason = "ring has no post-quantum algorithms, but deny.toml bans aws-lc")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

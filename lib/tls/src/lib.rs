@@ -56,7 +56,7 @@ pub use accept_error::accept_error;
 pub use automatic::{Automatic, is_host_name};
 pub use certificate::{Certificate, fingerprint, host_names, not_after_ms};
 pub use client::{ClientFiles, certificates_in, clean_certificates};
-pub use config::TlsConfig;
+pub use config::{TlsConfig, provider};
 pub use error::Error;
 pub use named_authorities::trusting_only;
 pub use reloader::CertReloader;

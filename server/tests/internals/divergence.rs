@@ -191,9 +191,9 @@ fn a_diverged_node_reports_it_and_refuses_requests_until_it_is_repaired() {
 #[test]
 fn a_diverged_leader_steps_down_and_is_repaired() {
     let (mut cluster, wrong) = cluster_with_a_corrupt_snapshot();
-    for at in 0..3 {
-        if cluster.nodes[at].server.is_some() {
-            cluster.nodes[at].stop();
+    for node in &mut cluster.nodes {
+        if node.server.is_some() {
+            node.stop();
         }
     }
     // It starts an election long before the others.

@@ -389,7 +389,7 @@ impl Cluster {
     }
 
     /// Writes the logs to a directory that is kept, and prints their ends.
-    #[expect(clippy::print_stderr, reason = "explains the failure of a test")]
+    #[allow(clippy::print_stderr, reason = "explains the failure of a test")]
     fn keep_logs(&mut self) {
         let kept = std::env::temp_dir().join(format!(
             "vaylix-logs-{}",

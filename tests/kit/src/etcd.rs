@@ -1,6 +1,6 @@
 //! A client for etcd's API in JSON. Paths are relative to `/v3/`.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::net::SocketAddr;
 

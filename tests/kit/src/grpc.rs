@@ -1,6 +1,6 @@
 //! Calls of gRPC by their path, without generated clients.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::net::SocketAddr;
 

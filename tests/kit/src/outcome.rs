@@ -1,6 +1,6 @@
 //! Runs a program to its end, and checks what it has printed.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::io::{ErrorKind, Write as _};
 use std::process::{Command, Output, Stdio};

@@ -18,8 +18,6 @@
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly. Under `cargo test`, tokio schedules
 //! tasks at random. So no test may rely on one run to reach a state or to find a planted bug.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(clippy::print_stdout, reason = "the summary of the runs is the result")]
 #![expect(unexpected_cfgs, reason = "tokio defines `tokio_unstable`")]
 
 mod clients;

@@ -456,7 +456,6 @@ fn fill(client: &mut Client, live_mib: u64) {
 }
 
 /// Fills a server with about `live_mib` MiB of values, backs it up, verifies and restores, and checks the memory of each step.
-#[expect(clippy::print_stdout, reason = "for runs by hand")]
 fn memory_stays_bounded(live_mib: u64) {
     /// Far less than the live data even where a test run is short.
     const ALLOWED: u64 = 32 << 20;

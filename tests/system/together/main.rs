@@ -67,7 +67,6 @@ struct Sighting {
     failure: Failure,
 }
 
-#[expect(clippy::print_stdout, reason = "a long run tells what it has done")]
 fn explore(node_count: usize, fixed_seeds: &[u64]) -> Result<()> {
     let steps_wanted = number("VAYLIX_TOGETHER_STEPS");
     let seeds: Box<dyn Iterator<Item = u64>> = match (steps_wanted, number("VAYLIX_TOGETHER_SEED")) {
@@ -116,7 +115,6 @@ fn explore(node_count: usize, fixed_seeds: &[u64]) -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "explains the failure of a test")]
 fn report(sightings: &BTreeMap<String, Sighting>) -> Result<()> {
     for (kind, Sighting { seed_count, seed, failure }) in sightings {
         let step_count = failure.steps.len();

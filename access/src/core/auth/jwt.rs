@@ -90,13 +90,13 @@ impl Jwts {
     /// Makes [`take_expiry`](Self::take_expiry) report when the wall clock has reached this time.
     pub(super) fn schedule_expiry(&self, at_ms: u64) {
         let earlier = |next_ms| (next_ms == 0 || at_ms < next_ms).then_some(at_ms);
-        self.next_expiry_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier).ok();
+        self.next_expiry_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, earlier).ok();
     }
 
     /// Whether a login has expired since the last call. The caller must then check all open watches.
     pub(crate) fn take_expiry(&self) -> bool {
         let passed = |next_ms| (next_ms != 0 && next_ms <= now_ms()).then_some(0);
-        self.next_expiry_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, passed).is_ok()
+        self.next_expiry_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, passed).is_ok()
     }
 }
 
@@ -144,6 +144,7 @@ pub(super) fn known_login(gateway: &Gateway, token: &str) -> Option<Identity> {
 
 /// Answers a login whose password is a JWT. Gives the login back if its password may be an ordinary one, together with
 /// the reason why it is not accepted as a JWT.
+#[expect(clippy::result_large_err, reason = "the caller gets its login back")]
 pub(super) async fn log_in(
     gateway: &Gateway,
     client: &mut ClientContext,

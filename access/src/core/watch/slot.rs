@@ -81,7 +81,7 @@ struct Marks {
     /// The watch has read all that it needs before this event.
     position: u64,
     /// The numbers of the events that may match, in ascending order. All ranges end after `position`.
-    ranges: SmallVec<[Range<u64>; 2]>,
+    ranges: SmallVec<Range<u64>, 2>,
     /// Whether the watch has been woken since it last took its marks.
     is_woken: bool,
     /// See [`Unread::before_gap`].
@@ -146,7 +146,7 @@ impl Slot {
 
 /// The events that a watch has to read: those that the hub has marked, and all that it has not examined yet.
 pub(crate) struct Unread {
-    marked: SmallVec<[Range<u64>; RANGES_MAX]>,
+    marked: SmallVec<Range<u64>, RANGES_MAX>,
     examined: u64,
     /// The watch had read all matching events up to this revision when the hub met a gap in the history.
     pub(crate) before_gap: u64,

@@ -74,7 +74,7 @@ impl<'a> Effect<'a> {
 /// The effects of one write, in order, of both branches of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Effects<'a> {
-    all: SmallVec<[Effect<'a>; 2]>,
+    all: SmallVec<Effect<'a>, 2>,
 }
 
 impl<'a> Effects<'a> {

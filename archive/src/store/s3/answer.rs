@@ -148,7 +148,7 @@ fn root(document: &str) -> Option<String> {
     loop {
         match reader.read_event().ok()? {
             Event::Start(tag) | Event::Empty(tag) => {
-                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).into_owned());
+                return Some(tag.local_name().as_ref().to_owned());
             }
             Event::Eof => return None,
             _ => {}

@@ -32,7 +32,7 @@ fn proxy(server: SocketAddr, allowance: Arc<AtomicUsize>) -> SocketAddr {
             let mut bytes = [0; 4096];
             while let Ok(len @ 1..) = from.read(&mut bytes) {
                 let spend = |left: usize| Some(left.saturating_sub(len));
-                let left = allowance.fetch_update(Ordering::SeqCst, Ordering::SeqCst, spend).unwrap();
+                let left = allowance.try_update(Ordering::SeqCst, Ordering::SeqCst, spend).unwrap();
                 if left < len || to.write_all(&bytes[..len]).is_err() {
                     break;
                 }

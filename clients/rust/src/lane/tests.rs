@@ -487,7 +487,7 @@ async fn too_many_requests_are_sent_again_later() {
     let server = Server::start(move |command, _| match command {
         Command::Get { .. }
             if refused
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
                 .is_ok() =>
         {
             refuse(Code::RateLimitExceeded, "slower")

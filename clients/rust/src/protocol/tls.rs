@@ -44,8 +44,13 @@ pub(super) async fn handshake(options: &TlsOptions, host: &str, tcp: TcpStream) 
     Ok(Stream::Tls(Box::new(stream)))
 }
 
+#[allow(deprecated, reason = "ring has no post-quantum algorithms, but deny.toml bans aws-lc")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 fn client_config(options: &TlsOptions) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Configuration(error.to_string()))?;

@@ -108,7 +108,7 @@ fn survey(text: &str) -> Survey {
             }
         }
         if !row.contains("empty") {
-            report.cluster = Some(id(cluster)).filter(|_| report.node != 0);
+            report.cluster = (report.node != 0).then_some(id(cluster));
             report.members = members(cluster == 2);
             report.log_end = Some(extent.last);
             extent.last.index -= u64::from(report.damage.is_some());

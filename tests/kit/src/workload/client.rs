@@ -76,6 +76,7 @@ impl Client {
     }
 
     /// Sends one command. Connects first when there is no connection.
+    #[expect(clippy::result_large_err, reason = "the error type of the client library")]
     async fn call(&mut self, command: &Command) -> Result<Result<Reply, ErrorReply>, CallError> {
         let cluster = match &mut self.cluster {
             Some(cluster) => cluster,

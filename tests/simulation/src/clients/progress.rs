@@ -142,7 +142,7 @@ impl Demands {
     async fn hand_lock_over(self: Arc<Self>, world: Arc<World>) {
         let holder = grant(&world).await;
         let waiter = grant(&world).await;
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             sleep(HANDOVER_INTERVAL).await;
             // A command that has timed out may still be executed, so each round has a new key.
             let key = format!("{PROBE_KEY}/lock/{round}");

@@ -73,7 +73,7 @@ impl Provider {
     pub(super) fn start() -> Self {
         let authority = Authority::new("provider CA").unwrap();
         let pair = authority.server("provider", Validity::default()).unwrap();
-        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = ServerConfig::builder_with_provider(vaylix_tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

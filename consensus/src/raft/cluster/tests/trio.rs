@@ -508,7 +508,7 @@ impl TestNetwork {
         if self.dropped.lock().contains(&(own, to)) {
             return std::future::pending().await;
         }
-        let appends = Some(&self.appends[to]).filter(|_| call == PeerCall::Append);
+        let appends = (call == PeerCall::Append).then_some(&self.appends[to]);
         let _in_flight = appends.and_then(|appends| appends.enter(&body));
         let (mut delay, mut lost) = (*self.delay.lock(), None);
         if let Some(appends) = appends.filter(|_| self.is_erratic.load(Ordering::Relaxed)) {

@@ -22,7 +22,7 @@ fn certificates(name: &str) -> Vec<CertificateDer<'static>> {
 }
 
 fn acceptor(demand_certificate: bool) -> TlsAcceptor {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::protocol::tls::provider();
     let builder =
         ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().unwrap();
     let builder = if demand_certificate {
