@@ -56,13 +56,24 @@ jobs:
           persist-credentials: false
           # The upgrade tests take the previous release and earlier charts from the history.
           fetch-depth: 0
-      # .ci/install gets Go, Helm, MinIO and Kubernetes from conda-forge.
+      # .ci/install gets Helm, MinIO and Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - run: .ci/run release ${{ matrix.group }}
       - name: Warn about skipped checks
         run: |
@@ -89,10 +100,13 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends debhelper help2man iproute2 lintian mmdebstrap python3-venv systemd-container
+          apt-get install --yes --no-install-recommends debhelper help2man iproute2 lintian mmdebstrap systemd-container
       - run: deploy/package packages
         env:
           # The maintainer is the account that pushed the tag.
@@ -129,6 +143,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Build
         run: |
           version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)

@@ -20,7 +20,7 @@ class Https:
         self.token = token
         self._connection = http.client.HTTPSConnection(address, timeout=TIMEOUT_SECONDS, context=tls)
 
-    def __enter__(self) -> "Https":
+    def __enter__(self) -> Https:
         return self
 
     def __exit__(self, *_: object) -> None:

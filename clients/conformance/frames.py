@@ -15,10 +15,8 @@ from harness.processes import WAIT_SECONDS
 sys.path.insert(0, str(Path(__file__).parents[1] / "python" / "src"))
 
 from vaylix import _wire
-from vaylix._wire import HAS_ZSTD, FrameReader, read_bool, read_u8, read_u32, read_u64
+from vaylix._wire import FrameReader, read_bool, read_u8, read_u32, read_u64
 from vaylix.errors import Error
-
-__all__ = ["HAS_ZSTD", "Recorded", "Unexpected"]
 
 CLIENT_HELLO, SERVER_HELLO = 0xF0, 0xF1
 

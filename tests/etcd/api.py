@@ -73,7 +73,7 @@ def joined(parts: list[pb.RangeResponse]) -> pb.RangeResponse:
 class Stream:
     """One stream of the service Watch."""
 
-    def __init__(self, client: "Client", token: str = "") -> None:
+    def __init__(self, client: Client, token: str = "") -> None:
         self._requests: queue.Queue[pb.WatchRequest | None] = queue.Queue()
         self._responses: queue.Queue[pb.WatchResponse | Exception] = queue.Queue()
         self._call = client.methods["Watch"](iter(self._requests.get, None), metadata=metadata(token))

@@ -21,7 +21,7 @@ ROOT = ADMINISTRATOR
 BUSY_ELECTION_MS = 2000
 
 
-def start_store(options: Options, *, logins: bool = False, certificate_user: str = "") -> "Store":
+def start_store(options: Options, *, logins: bool = False, certificate_user: str = "") -> Store:
     """With `logins` every client logs in, and ROOT is the administrator.
 
     With `certificate_user` the nodes also speak only TLS, and the file client.pem stands for that user.
@@ -34,7 +34,7 @@ def start_store(options: Options, *, logins: bool = False, certificate_user: str
     return kind(options, Security(logins or tls, tls, certificate_user, Path.cwd()))
 
 
-def start_etcd(release: str, *, logins: bool = False) -> "EtcdStore":
+def start_etcd(release: str, *, logins: bool = False) -> EtcdStore:
     """One member of etcd, beside the server under test."""
     return EtcdStore(Options(server=release, nodes=1, server_options="", busy=False), Security(logins=logins))
 

@@ -4,7 +4,6 @@ import os
 import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from harness.processes import end, environment, start
 from harness.scenario import check, expect, until
@@ -12,8 +11,6 @@ from harness.scenario import check, expect, until
 BUILT = Path(os.environ["VAYLIX_TEST_OUTSIDE"])
 # A library may need 40 seconds to give up a frozen node, and a lock that it left behind lasts 60 more.
 PATIENCE_SECONDS = 180
-
-E = TypeVar("E", bound="Example")
 
 
 def go(name: str) -> list[str]:
@@ -62,7 +59,7 @@ class Example:
         return self._lines
 
 
-def all_reach(examples: Sequence[E], condition: Callable[[E], object], claim: str) -> None:
+def all_reach[E: "Example"](examples: Sequence[E], condition: Callable[[E], object], claim: str) -> None:
     """Checks that each example meets the condition at some time."""
     behind = list(examples)
 

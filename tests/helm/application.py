@@ -64,7 +64,7 @@ class Application:
         try:
             return vaylix.connect(self.url)
         # A follower may not know a new token yet.
-        except (vaylix.UnavailableError, vaylix.DeniedError):
+        except vaylix.UnavailableError, vaylix.DeniedError:
             return None
 
     def _has_all_keys(self, client: vaylix.Client) -> bool:
@@ -80,6 +80,6 @@ class Application:
             try:
                 client.set(key, "paid")
                 self.acknowledged.append(key)
-            except (vaylix.UnavailableError, vaylix.OutcomeUnknownError):
+            except vaylix.UnavailableError, vaylix.OutcomeUnknownError:
                 failure_count += 1
         return failure_count

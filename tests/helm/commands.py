@@ -3,11 +3,10 @@
 import subprocess
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from harness.processes import HarnessError, running, wait_for
 
-T = TypeVar("T")
 Object = dict[str, Any]
 
 # Only a hang takes this long, also on an overloaded machine.
@@ -42,7 +41,7 @@ def shell(command: str, stdin: str = "") -> str:
     return try_shell(command, stdin).succeeded()
 
 
-def eventually(what: str, check: Callable[[], T | None]) -> T:
+def eventually[T](what: str, check: Callable[[], T | None]) -> T:
     def poll() -> T | None:
         found = check()
         if not found:

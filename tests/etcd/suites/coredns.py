@@ -32,7 +32,7 @@ def look_up(name: str, kind: str = "A") -> list[str] | str:
     """The records, or why there are none."""
     try:
         answer = dns.query.udp(dns.message.make_query(f"{name}.example.test", kind), LOOPBACK, 3, PORT)
-    except (dns.exception.Timeout, OSError):
+    except dns.exception.Timeout, OSError:
         return "no answer"
     records = sorted(str(record) for records in answer.answer for record in records)
     return records or dns.rcode.to_text(answer.rcode())

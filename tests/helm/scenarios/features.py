@@ -54,7 +54,8 @@ def all_features_work_together(release: Release) -> str:
 
 
 def the_namespace_refuses_a_pod_with_more_rights(release: Release) -> None:
-    pod = release.pods()[0] | {"metadata": {"name": "copy"}}
+    pod = release.pods()[0]
+    pod["metadata"] = {"name": "copy"}
     create = "kubectl create --dry-run=server -f -"
     shell(create, json.dumps(pod))
     # The baseline level would admit this.

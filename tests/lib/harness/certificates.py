@@ -9,7 +9,8 @@ from .servers import LOOPBACK
 
 def make_certificates(folder: Path, user: str) -> None:
     """ca.pem, and node.pem and client.pem with their keys. The common name of the client is the user."""
-    make_certificate(folder, "ca", "authority")
+    # Python's default TLS settings reject a CA without a key usage.
+    make_certificate(folder, "ca", "authority", "-addext", "keyUsage=critical,keyCertSign")
     for name, subject, usage in ("node", "node", "serverAuth,clientAuth"), ("client", user, "clientAuth"):
         extensions = "basicConstraints=critical,CA:FALSE", f"extendedKeyUsage={usage}"
         flags = [flag for extension in extensions for flag in ("-addext", extension)]

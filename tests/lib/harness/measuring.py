@@ -50,7 +50,7 @@ def parse(documentation: str | None, **choices: Iterable[str]) -> Options:
     usage = "usage:" + str(documentation).partition("usage:")[2]
 
     class Parser(argparse.ArgumentParser):
-        def format_help(self) -> str:
+        def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
             return usage
 
         def error(self, message: str) -> NoReturn:

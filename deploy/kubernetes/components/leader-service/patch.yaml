@@ -9,7 +9,7 @@ spec:
       containers:
         # Asks the node beside it whether it leads, and keeps the pod's label so. It alone has a token of Kubernetes.
         - name: leader-label
-          image: docker.io/library/python:3.13-alpine
+          image: docker.io/library/python:3.15-alpine
           command: [python3, /opt/leader-label/leader_label.py]
           env:
             - name: POD_NAME
