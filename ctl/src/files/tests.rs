@@ -99,6 +99,7 @@ fn each_format_keeps_the_text_of_its_values() {
         // The YAML specification forbids these, but earlier releases read them.
         ("a.yaml", "a: [>=1.2, <2]", r#"a=[">=1.2","<2"]"#),
         ("a.yaml", "a:\n- 'one\ntwo'", r#"a=["one two"]"#),
+        ("a.yaml --document 1", "a: &x 1\n---\nb: *x", "a=1"),
         ("a.yaml", "---\na: 1\n---\n# nothing\n", "a=1"),
         ("a.yaml --document 2", "a: !other 1\n---\nb: 2", "b=2"),
         (

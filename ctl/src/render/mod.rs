@@ -5,6 +5,7 @@ pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod yaml;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 use vaylix_settings::ESCAPED_MARK;
 
 /// `yes` or `no`.
@@ -48,7 +49,8 @@ pub(crate) fn has_outer_space(text: &str) -> bool {
 
 /// Whether a character shows nothing, or affects the terminal. Marks that combine with a letter show.
 fn is_unseen(c: char) -> bool {
-    c.is_control() || !c.is_ascii() && format!("a{c}").escape_debug().count() > 2
+    use GeneralCategoryGroup::{Other, Separator};
+    if c.is_ascii() { c.is_control() } else { matches!(c.general_category_group(), Other | Separator) }
 }
 
 /// A word quoted for a shell.
@@ -80,6 +82,13 @@ mod tests {
     #[test]
     fn characters_that_reorder_a_line_are_escaped() {
         assert_eq!(escaped("é\u{301} \u{202e}\n"), "é\u{301} \\u{202e}\\n");
+    }
+
+    #[test]
+    fn combining_marks_and_variation_selectors_are_printed() {
+        for text in ["हिन्दी", "น้ำ", "⚠\u{fe0f}"] {
+            assert_eq!([escaped(text), key(text, false)], [text, text]);
+        }
     }
 
     #[test]

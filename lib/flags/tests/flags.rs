@@ -113,6 +113,7 @@ fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
         (json!({ "in": [ID - 1, [ID, ID + 1]] }), "false"),
         (json!({ "==": [(ID - 1).to_string(), ID] }), "false"),
         (json!({ "===": [{ "%": [ID, 2] }, 1] }), "true"),
+        (json!({ "===": [{ "%": [{ "/": [ID, 1] }, 2] }, 1] }), "true"),
         (json!({ "<": [{ "%": [text, 100] }, 10] }), "false"),
         (json!({ "===": [{ "max": [missing, "3", 1] }, 3] }), "true"),
         (json!({ "!!": { "missing": ["text", "list.1", "$flagd.flagKey"] } }), "false"),

@@ -57,10 +57,11 @@ impl Program {
 /// Builds the programs in the profile of the running test, and returns their folder.
 fn build() -> Result<PathBuf> {
     let test = std::env::current_exe().context("the running test has no path")?;
-    // <target>/<profile>/deps/<test>
+    // <target>/<profile>/build/<package>/<hash>/out/<test>
     let folder = test
         .ancestors()
-        .find(|dir| dir.ends_with("deps"))
+        .nth(4)
+        .filter(|dir| dir.ends_with("build"))
         .and_then(Path::parent)
         .context("the running test is not below a Cargo target directory")?;
     // A test that is run by hand is as old as it is, and so are its programs.

@@ -25,7 +25,7 @@ use crate::interruption;
 use crate::options::{BackupContent, BackupVerb};
 use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
-use crate::render::{bytes, keys, time, yes_or_no};
+use crate::render::{bytes, escaped, keys, time, yes_or_no};
 
 /// Bytes of one message of an upload, and how many messages are buffered. Nodes accept messages of 256 KiB.
 const CHUNK_BYTES: usize = 240 * 1024;
@@ -521,10 +521,7 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool, own_lo
     let configured = match &*plan.configured_administrator {
         "" => String::new(),
         name => {
-            format!(
-                "\nthe configured administrator {} is kept, with the current password",
-                name.escape_debug()
-            )
+            format!("\nthe configured administrator {} is kept, with the current password", escaped(name))
         }
     };
     let sets_issuer =
@@ -545,7 +542,7 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool, own_lo
 /// An indented line for each change.
 fn changes_text(changes: &[AccessChange]) -> String {
     let change = |AccessChange { kind, action, count, names }: &AccessChange| {
-        let names: Vec<_> = names.iter().map(|name| name.escape_debug().to_string()).collect();
+        let names: Vec<_> = names.iter().map(|name| escaped(name)).collect();
         let more = if names.len() as u64 == *count { "" } else { ", …" };
         format!("\n  {} {action}: {}{more}", counted(*count, kind), names.join(", "))
     };

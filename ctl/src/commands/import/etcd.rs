@@ -16,6 +16,7 @@ use vaylix_etcd_proto::etcdserverpb::*;
 use crate::connect::{ConnectionErrors, dial};
 use crate::connection::{decode, sensitive};
 use crate::error::Error;
+use crate::render::escaped;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -124,7 +125,7 @@ impl Etcd {
     }
 
     fn error(&self, status: &Status) -> Error {
-        let message = status.message().escape_debug();
+        let message = escaped(status.message());
         let advice = match status.message() {
             "etcdserver: mvcc: required revision has been compacted" => {
                 "; an etcd client is still running compactions, so stop all etcd clients first"
