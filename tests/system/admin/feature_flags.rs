@@ -288,19 +288,15 @@ fn json_that_nests_through_serde_jsons_raw_values_is_refused_on_every_port() {
     let etcd = server.etcd_address();
     let login = format!("bearer {}", create_token(&server, "vaylix", 0).1);
     let admin = server.admin_address().unwrap();
-    for (address, method, path) in [
-        (admin, "POST", "/v1/login"),
-        (admin, "PUT", "/v1/keys/f/$evaluators?raw"),
-        (etcd, "POST", "/v3/kv/put"),
-        (flags, "POST", ALL),
+    for (address, method, path, reason) in [
+        (admin, "POST", "/v1/login", "must not be named"),
+        (admin, "PUT", "/v1/keys/f/$evaluators?raw", "must not be named"),
+        (etcd, "POST", "/v3/kv/put", "must not be named"),
+        (flags, "POST", ALL, "unsupported nesting of RawValue"),
     ] {
         let response =
             http::request(address, method, path, &[("authorization", &login)], body.as_bytes()).unwrap();
-        assert!(
-            response.status == 400 && response.text().contains("must not be named"),
-            "{}",
-            response.text()
-        );
+        assert!(response.status == 400 && response.text().contains(reason), "{}", response.text());
     }
 }
 
