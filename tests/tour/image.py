@@ -345,7 +345,7 @@ def image_of(program, *arguments):
     with tempfile.TemporaryDirectory() as folder:
         root = pathlib.Path(folder)
         libraries = re.findall(r"(/\S+) \(0x", subprocess.run(["ldd", path], capture_output=True, text=True, check=False).stdout)
-        for file in [path, *libraries]:
+        for file in [path, *libraries, "/etc/ld.so.cache"]:
             target = root / pathlib.Path(file).relative_to("/")
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(file, target)

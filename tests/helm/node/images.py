@@ -26,7 +26,9 @@ def product_files(programs: Path) -> dict[str, Path]:
     files = {f"usr/local/bin/{name}": programs / name for name in ("vaylix", "vaylix-client", "vaylixctl")}
     files["usr/local/bin/vaylix-init"] = PROGRAMS / "vaylix-init"
     libraries = re.findall(r"/(\S+) \(0x", shell(shlex.join(["ldd", *map(str, files.values())])))
-    return files | {name: Path("/", name) for name in [*libraries, "etc/ssl/certs/ca-certificates.crt"]}
+    # The loader needs its cache to find a library outside of the standard directories, as a newer GCC's is.
+    system = [*libraries, "etc/ld.so.cache", "etc/ssl/certs/ca-certificates.crt"]
+    return files | {name: Path("/", name) for name in system}
 
 
 def product_settings() -> Object:
