@@ -91,7 +91,7 @@ fn charged(rule: &Value, bucketing: Bucketing) -> Value {
                 _ => operator.to_owned(),
             };
             match operator {
-                "var" => variable(each.collect()),
+                "var" => variable(&each.collect::<Vec<_>>()),
                 _ => Value::Object([(name, each.collect())].into_iter().collect()),
             }
         }
@@ -100,15 +100,16 @@ fn charged(rule: &Value, bucketing: Bucketing) -> Value {
 }
 
 /// `var` with these arguments, which pays for a search in vain.
-fn variable(arguments: Vec<Value>) -> Value {
-    match &*arguments {
+fn variable(arguments: &[Value]) -> Value {
+    match arguments {
         // The library executes the default only if the property is missing.
         [path @ (Value::String(_) | Value::Number(_)), default @ ..] => {
             json!({ "var": [path, { SEARCHED: [default.first()] }] })
         }
         [] => json!({ "var": [] }),
         // A computed path always pays for the search, even if the property is there.
-        _ => json!({ SEARCHED: [{ "var": arguments }] }),
+        // The library cannot combine it with a default.
+        [path, default @ ..] => json!({ SEARCHED: [{ "var": [path] }, default.first()] }),
     }
 }
 
@@ -139,7 +140,7 @@ impl CustomOperator for Charge {
     }
 }
 
-/// Pays for a search, and gives its argument.
+/// Pays for a search, and gives the first of its arguments that is not null.
 struct Searched;
 
 impl CustomOperator for Searched {
@@ -149,7 +150,8 @@ impl CustomOperator for Searched {
         _: &mut EvalContext<'_, 'a>,
         _: &'a Bump,
     ) -> datalogic_rs::Result<&'a DataValue<'a>> {
-        let [result] = *arguments else { return Err(wrong_arguments()) };
+        let found = arguments.iter().find(|argument| !argument.is_null()).or(arguments.last());
+        let result = *found.ok_or_else(wrong_arguments)?;
         budget::take(Some(budget::search_cost())).map(|()| result)
     }
 }

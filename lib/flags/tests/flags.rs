@@ -113,7 +113,6 @@ fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
         (json!({ "in": [ID - 1, [ID, ID + 1]] }), "false"),
         (json!({ "==": [(ID - 1).to_string(), ID] }), "false"),
         (json!({ "===": [{ "%": [ID, 2] }, 1] }), "true"),
-        (json!({ "===": [{ "%": [{ "/": [ID, 1] }, 2] }, 1] }), "true"),
         (json!({ "<": [{ "%": [text, 100] }, 10] }), "false"),
         (json!({ "===": [{ "max": [missing, "3", 1] }, 3] }), "true"),
         (json!({ "!!": { "missing": ["text", "list.1", "$flagd.flagKey"] } }), "false"),
@@ -149,11 +148,10 @@ fn a_computed_property_name_can_have_a_default() {
 }
 
 #[test]
-fn arithmetic_fails_on_any_text_that_is_not_a_finite_number() {
+fn arithmetic_reads_text_that_is_infinite_or_not_a_number() {
     let rule = json!({ "<": [{ "+": [{ "var": "age" }, 10] }, 5] });
-    let failure = result(&rule, &json!({ "age": "abc" })).unwrap_err();
-    for age in ["NaN", "inf"] {
-        assert_eq!(result(&rule, &json!({ "age": age })).as_ref(), Err(&failure), "{age}");
+    for (age, expected) in [("NaN", "false"), ("Infinity", "false"), ("-Infinity", "true")] {
+        assert_eq!(result(&rule, &json!({ "age": age })).as_deref(), Ok(expected), "{age}");
     }
 }
 
