@@ -2,10 +2,11 @@
 
 from itertools import pairwise
 
-from clusters import PREFIX, Cluster
+from clusters import HOST, PREFIX, Cluster
 from programs import Example, all_reach, go, java, node
 
 from harness.scenario import expect, passed
+from harness.servers import LOOPBACK
 
 # Two programs contend for each counter. etcd3 has a lock of its own kind, so it runs twice.
 CONTENDERS = {
@@ -21,7 +22,8 @@ WRITES = 10
 class Counter(Example):
     def __init__(self, name: str, cluster: Cluster) -> None:
         command, self.key = CONTENDERS[name]
-        endpoints = ",".join(map(cluster.url, cluster.group.nodes))
+        # In Node.js, gRPC over TLS cannot connect to an IP address.
+        endpoints = ",".join(map(cluster.url, cluster.group.nodes)).replace(LOOPBACK, HOST)
         variables = {"ETCD_ENDPOINTS": endpoints, "CA_FILE": str(cluster.ca)}
         variables |= {"ETCD_USER": cluster.user, "API_TOKEN": cluster.secret}
         super().__init__(name, [*command, PREFIX + self.key], variables)

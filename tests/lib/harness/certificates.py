@@ -21,5 +21,6 @@ def make_certificate(folder: Path, name: str, subject: str, *flags: str) -> None
     """NAME.pem and NAME.key."""
     require("openssl")
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
-    command += f" -subj /CN={subject} -keyout {name}.key -out {name}.pem -addext subjectAltName=IP:{LOOPBACK}"
+    command += f" -subj /CN={subject} -keyout {name}.key -out {name}.pem"
+    command += f" -addext subjectAltName=IP:{LOOPBACK},DNS:localhost"
     run([*command.split(), *flags], cwd=folder, stderr=subprocess.DEVNULL)
