@@ -108,8 +108,8 @@ fn variable(arguments: &[Value]) -> Value {
         }
         [] => json!({ "var": [] }),
         // A computed path always pays for the search, even if the property is there.
-        // The library cannot combine it with a default.
-        [path, default @ ..] => json!({ SEARCHED: [{ "var": [path] }, default.first()] }),
+        // The library's `var` cannot combine it with a default. `??` executes the default only after a null.
+        [path, default @ ..] => json!({ "??": [{ SEARCHED: [{ "var": [path] }] }, default.first()] }),
     }
 }
 
@@ -140,7 +140,7 @@ impl CustomOperator for Charge {
     }
 }
 
-/// Pays for a search, and gives the first of its arguments that is not null.
+/// Pays for a search, and gives its argument.
 struct Searched;
 
 impl CustomOperator for Searched {
@@ -150,8 +150,7 @@ impl CustomOperator for Searched {
         _: &mut EvalContext<'_, 'a>,
         _: &'a Bump,
     ) -> datalogic_rs::Result<&'a DataValue<'a>> {
-        let found = arguments.iter().find(|argument| !argument.is_null()).or(arguments.last());
-        let result = *found.ok_or_else(wrong_arguments)?;
+        let [result] = *arguments else { return Err(wrong_arguments()) };
         budget::take(Some(budget::search_cost())).map(|()| result)
     }
 }

@@ -77,6 +77,7 @@ fn an_invalid_entry_is_refused_with_what_is_wrong() {
         ("f", variants(&format!(r#"{{"a":"{}"}}"#, "x".repeat(300_000))), "the limit is 262144"),
         ("f", with_rule(&json!({ "if": [{ "regex": [1, 2] }, "on"] })), r#"unknown operator "regex""#),
         ("f", with_rule(&json!({ "$charge": [1, 2] })), "unknown operator"),
+        ("f", with_rule(&json!({ "??": [1, 2] })), "unknown operator"),
         ("f", with_rule(&json!({ "if": [true, "onn"] })), r#"returns "onn""#),
         ("f", with_rule(&json!({ "==": [1] })), "needs 2 arguments"),
         ("f", with_rule(&json!({ "==": [1, 1], "!": 1 })), "one operator"),
@@ -144,6 +145,17 @@ fn a_computed_property_name_can_have_a_default() {
     for (team, expected) in [("shop", "on"), ("search", "false")] {
         let context = json!({ "team": team, "plans": { "shop": "on" } });
         assert_eq!(result(&rule, &context).as_deref(), Ok(expected), "{team}");
+    }
+}
+
+#[test]
+fn a_default_that_fails_does_not_fail_a_rule_whose_property_exists() {
+    let failing = json!({ "+": [{ "var": "team" }, 1] });
+    for name in [json!("plans.shop"), json!({ "cat": ["plans.", { "var": "team" }] })] {
+        let rule = json!({ "var": [name, failing] });
+        let context = json!({ "team": "shop", "plans": { "shop": "on" } });
+        assert_eq!(result(&rule, &context).as_deref(), Ok("on"), "{name}");
+        assert!(result(&rule, &json!({ "team": "shop" })).is_err(), "{name}");
     }
 }
 
