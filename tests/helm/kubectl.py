@@ -5,7 +5,7 @@ import json
 import os
 import secrets
 
-from commands import Object, shell
+from commands import Object, eventually, shell
 
 NAMESPACE = os.environ["NAMESPACE"]
 S3_CREDENTIALS = "AWS_ACCESS_KEY_ID=test\nAWS_SECRET_ACCESS_KEY=test\n"
@@ -26,6 +26,16 @@ def create(kind: str, name: str, **fields: object) -> None:
 
 def patch(what: str, changes: Object) -> None:
     shell(f"kubectl patch {what} --patch-file=/dev/stdin", json.dumps(changes))
+
+
+def delete_pods(arguments: str) -> None:
+    """Waits here, because kubectl 1.34 waits forever for a pod that a StatefulSet replaces quickly."""
+    names = shell(f"kubectl delete pod {arguments} --wait=false --output=name").split()
+
+    def is_terminating(name: str) -> bool:
+        return "deletionTimestamp" in get(name).get("metadata", {})
+
+    eventually(f"{names} are deleted", lambda: not any(map(is_terminating, names)))
 
 
 def secret(name: str) -> dict[str, str]:

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 from commands import Object, eventually, retry, shell, try_shell
-from kubectl import NAMESPACE, get
+from kubectl import NAMESPACE, delete_pods, get
 from node.images import PAUSE_IMAGE
 from places import on_node
 
@@ -81,7 +81,7 @@ class StatefulSet:
 
     def lose_volumes(self, *pods: int) -> None:
         shell("kubectl delete pvc --wait=false " + " ".join(f"data-{self.name}-{pod}" for pod in pods))
-        shell("kubectl delete pod --now " + " ".join(f"{self.name}-{pod}" for pod in pods))
+        delete_pods("--now " + " ".join(f"{self.name}-{pod}" for pod in pods))
 
 
 def is_ready(pod: Object) -> bool:

@@ -1,8 +1,7 @@
 """The pods run with ids that the platform assigns. A patch takes the place of OpenShift's admission."""
 
 from checks import check_tools
-from commands import shell
-from kubectl import get, patch
+from kubectl import delete_pods, get, patch
 from release import Release
 from values import ASSIGNED_IDS
 
@@ -13,7 +12,7 @@ def main() -> None:
     context = get("statefulset vaylix")["spec"]["template"]["spec"]["securityContext"]
     assert not {"runAsUser", "runAsGroup", "fsGroup"} & context.keys(), context
     patch("statefulset vaylix", {"spec": {"template": {"spec": {"securityContext": ASSIGNED_IDS}}}})
-    shell("kubectl delete pods --all")
+    delete_pods("--all")
     cluster.wait_for_rollout()
     check_tools(cluster)
     cluster.exec("vaylixctl backup save -", "shop/0")

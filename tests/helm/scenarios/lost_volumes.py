@@ -5,7 +5,7 @@ from pathlib import Path
 
 from application import Application, create_url
 from commands import retry, shell
-from kubectl import create_secret
+from kubectl import create_secret, delete_pods
 from manual import command, section
 from node.images import IMAGE, PAUSE_IMAGE
 from release import Release
@@ -30,7 +30,7 @@ def a_new_volume_removes_the_damaged_files(release: Release) -> None:
     release.wait_for_ready(0, 1)
     retry("kubectl get pod vaylix-2 -o jsonpath='{.status.containerStatuses[0].image}'", PAUSE_IMAGE)
     (volume / "snapshot.bin").write_bytes(b"corrupt" * 100)
-    shell("kubectl delete pod vaylix-2")
+    delete_pods("vaylix-2")
     release.wait_for_rollout()
     assert (volume / "damaged").exists(), "the pod has not set its files aside"
     with section("Replacing a volume") as take:

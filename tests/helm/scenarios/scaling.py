@@ -2,6 +2,7 @@
 
 from application import Application, create_url
 from commands import eventually, shell, try_shell
+from kubectl import delete_pods
 from manual import section
 from release import Release
 
@@ -36,5 +37,5 @@ def five_nodes_have_a_vote_to_spare(release: Release) -> None:
     release.set_values(podLabels={"team": "shop"})
     release.try_upgrade().succeeded()
     release.wait_for_delayed_shutdown(4)
-    shell("kubectl delete pod vaylix-1")
+    delete_pods("vaylix-1")
     release.wait_for_rollout()
