@@ -109,7 +109,8 @@ fn variable(arguments: &[Value]) -> Value {
         [] => json!({ "var": [] }),
         // A computed path always pays for the search, even if the property is there.
         // The library's `var` cannot combine it with a default. `??` executes the default only after a null.
-        [path, default @ ..] => json!({ "??": [{ SEARCHED: [{ "var": [path] }] }, default.first()] }),
+        // The payment stands beside the path, because another level around it would lower the limit on nesting.
+        [path, default @ ..] => json!({ "??": [{ SEARCHED: [null] }, { "var": [path] }, default.first()] }),
     }
 }
 

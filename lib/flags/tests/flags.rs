@@ -160,6 +160,12 @@ fn a_default_that_fails_does_not_fail_a_rule_whose_property_exists() {
 }
 
 #[test]
+fn computed_property_names_nest_as_deeply_as_in_release_0_18() {
+    let rule = (0..42).fold(json!("on"), |name, _| json!({ "var": name }));
+    assert_eq!(result(&rule, &json!({ "on": "on" })).as_deref(), Ok("on"));
+}
+
+#[test]
 fn arithmetic_reads_text_that_is_infinite_or_not_a_number() {
     let rule = json!({ "<": [{ "+": [{ "var": "age" }, 10] }, 5] });
     for (age, expected) in [("NaN", "false"), ("Infinity", "false"), ("-Infinity", "true")] {
