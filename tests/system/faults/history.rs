@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use vaylix_client::protocol::{self as client, ClusterConfig, Config, Credentials, Endpoint};
 use vaylix_proto::{Command, Reply, Text};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Cluster, http, wait};
 
 use crate::members::change;
@@ -98,6 +98,22 @@ impl Node {
     }
 }
 
+/// Makes the node the leader first, because only the leader takes a snapshot on request.
+fn take_snapshot(cluster: &Cluster, node: usize) {
+    let Node(address, authorization) = Node::of(cluster, node);
+    let transfer = json!({ "to": node_name(node) }).to_string();
+    wait::until("the node leads and takes a snapshot", || {
+        if cluster.find_leader()? != node {
+            let response =
+                http::exchange_json(address, "POST", "/v1/cluster/leader", Some(&authorization), &transfer);
+            println!("  transfer of leadership: {response:?}");
+            return None;
+        }
+        let mut connection = Connection::login_within(cluster.addresses()[node], TIMEOUT).ok()?;
+        connection.call(&Command::Snapshot).ok()?.ok()
+    });
+}
+
 fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
@@ -136,7 +152,10 @@ fn every_node_has_the_history_that_a_replay_of_the_writes_makes() {
     cluster.kill(replaced);
     cluster.wipe(replaced).unwrap();
     await_more();
-    call(&cluster, &Command::Snapshot);
+    // After an election, either survivor could be the one that replicates to the new node.
+    for survivor in (0..3).filter(|node| *node != replaced) {
+        take_snapshot(&cluster, survivor);
+    }
     cluster.start_node(replaced).unwrap();
     let address = cluster.addresses()[replaced].to_string().into();
     change(&cluster, &Command::ClusterJoin { node: node_name(replaced).into(), address }, replaced, true);
