@@ -21,7 +21,7 @@ TIMEOUT_SECONDS = 60
 IMAGE = os.environ["VAYLIX_IMAGE"]
 DOCKER = os.environ["TOUR_DOCKER"]
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-# Bytes that the Dockerfile may add to its base, whose size is not ours to limit. The four programs take about 73 MB with the profile
+# Bytes that the Dockerfile may add to its base, whose size is not ours to limit. The four programs take about 69 MB with the profile
 # dist, and 80 MB with release.
 ADDED_BYTES_MAX = 90_000_000
 USER = "65532"
