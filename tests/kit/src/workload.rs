@@ -215,19 +215,15 @@ impl Running {
         self.shared.now()
     }
 
-    /// Waits until `more` further writes are acknowledged. Each has its own timeout, so that the wait
-    /// requires progress, but no minimum rate.
+    /// Waits until `more` further writes are acknowledged.
     ///
     /// # Errors
-    /// When no write is acknowledged for `timeout`.
+    /// When there are fewer in time.
     pub fn await_writes(&self, more: u64, timeout: Duration) -> Result<()> {
-        let before = self.acknowledged();
-        for count in 1..=more {
-            wait::within(&format!("write {count} of {more} is acknowledged"), timeout, || {
-                (self.acknowledged() >= before + count).then_some(())
-            })?;
-        }
-        Ok(())
+        let goal = self.acknowledged() + more;
+        wait::within(&format!("{more} more writes are acknowledged"), timeout, || {
+            (self.acknowledged() >= goal).then_some(())
+        })
     }
 
     /// Waits for an acknowledged write that was invoked after `start`. Returns the time from `start` to the first
