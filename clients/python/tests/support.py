@@ -240,7 +240,7 @@ def in_threads(count: int, work: Callable[[int], None]) -> None:
         except BaseException as problem:  # noqa: BLE001 - raised below
             problems.append(problem)
 
-    threads = [threading.Thread(target=run, args=(number,)) for number in range(count)]
+    threads = [threading.Thread(target=run, args=(number,), daemon=True) for number in range(count)]
     for thread in threads:
         thread.start()
     for thread in threads:

@@ -153,18 +153,20 @@ def test_an_interrupt_harms_no_other_thread(db: Client) -> None:
         in_threads(4, work)
 
     before = signal.signal(signal.SIGALRM, interrupt)
-    others = threading.Thread(target=run)
+    others = threading.Thread(target=run, daemon=True)
     others.start()
     interrupted = 0
     try:
         for turn in range(50):
             try:
-                signal.setitimer(signal.ITIMER_REAL, 0.001 + turn * 0.0002)
+                # The timer repeats, because Python discards an exception that is raised in a finalizer.
+                signal.setitimer(signal.ITIMER_REAL, 0.001 + turn * 0.0002, 5)
                 while True:
                     db.increment("interrupt/main")
             except Interrupted:
                 interrupted += 1
     finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
         is_over.set()
         others.join(SECONDS_MAX)

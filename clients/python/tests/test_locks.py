@@ -77,7 +77,7 @@ def test_one_after_the_other(db: Client) -> None:
                 before = int(db.get("locks/sum") or b"")
                 assert db.txn(when=[lock.is_held()], then=[key("locks/sum").set(before + 1)])
 
-    threads = [threading.Thread(target=work) for _ in range(4)]
+    threads = [threading.Thread(target=work, daemon=True) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -117,7 +117,7 @@ def test_a_waiter_that_gives_up_does_not_wait_for_a_frozen_server(
     db: Client, server: Cluster, monkeypatch: pytest.MonkeyPatch, is_task: bool
 ) -> None:
     """Neither a call nor a lease ends by itself within the time of this test."""
-    (node,), long, place = server.nodes, 10 * SECONDS_MAX, Turn._place
+    (node,), long, place = server.nodes, 10 * SECONDS_MAX, Turn._enter_queue
     frozen = threading.Event()
 
     def freeze_in_queue(*arguments: Any) -> Any:
@@ -145,7 +145,7 @@ def test_a_waiter_that_gives_up_does_not_wait_for_a_frozen_server(
             node.thaw()
             await asyncio.to_thread(eventually, is_place_free)
 
-    monkeypatch.setattr(Turn, "_place", freeze_in_queue)
+    monkeypatch.setattr(Turn, "_enter_queue", freeze_in_queue)
     with db.lock("locks/frozen", ttl=long):
         try:
             in_threads(1, lambda _: asyncio.run(in_task()) if is_task else in_thread())
@@ -231,7 +231,7 @@ def test_the_lock_of_a_program_that_was_killed_passes_on(db: Client, server: Clu
 def test_the_end_of_a_leader_does_not_end_a_lock(three: Cluster) -> None:
     with vaylix.connect(three.url()) as db, db.lock("job", ttl=KEPT_TTL) as lock:
         waiting: list[vaylix.Lock] = []
-        waiter = threading.Thread(target=lambda: waiting.append(db.lock("job")))
+        waiter = threading.Thread(target=lambda: waiting.append(db.lock("job")), daemon=True)
         waiter.start()
         eventually(lambda: metric(three.leader(), "server_lock_waiter_active"))
         leader = three.leader()

@@ -266,7 +266,7 @@ def test_a_waiter_that_may_not_watch_asks(server: Cluster, db: Client) -> None:
         db.call(command)
     with vaylix.connect(server.url(), user="blind", password=PASSWORD) as blind:
         taken: list[vaylix.Lock] = []
-        waiter = threading.Thread(target=lambda: taken.append(blind.lock("blind/job")))
+        waiter = threading.Thread(target=lambda: taken.append(blind.lock("blind/job")), daemon=True)
         with db.lock("blind/job") as first:
             waiter.start()
             eventually(lambda: "waiting=1" in db.call(commands.show_locks())["blind/job"])
