@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import itertools
 import logging
 import os
@@ -18,6 +19,9 @@ from support import SECONDS_MAX, eventually, in_threads
 
 import vaylix
 from vaylix import Client
+from vaylix._connection import closed
+from vaylix._lane import Lane
+from vaylix._mutex import locked
 
 # Python only reports an exception in a finalizer or a fork handler. An interrupt can also leave a new socket to the garbage collector.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
@@ -33,8 +37,9 @@ class Interrupted(BaseException):
 class Interrupter:
     """Interrupts this thread once at each point where CPython runs signal handlers: on entry to a function, and after a builtin."""
 
-    def __init__(self) -> None:
+    def __init__(self, skip: int = 0) -> None:
         self.points: list[str] = []
+        self._skip = skip
         self._seen: set[tuple[object, ...]] = set()
         #: An interactive interpreter keeps the last exception, and with it all its frames.
         self._last: BaseException | None = None
@@ -58,13 +63,15 @@ class Interrupter:
         # The caller is part of the point, because helpers such as those of ``contextlib`` serve many.
         caller = frame.f_back or frame
         point = (frame.f_code, frame.f_lasti, event, caller.f_code, caller.f_lasti)
-        if point not in self._seen:
-            self._seen.add(point)
+        if point in self._seen:
+            return
+        self._seen.add(point)
+        if len(self._seen) > self._skip:
             self.points.append(f"{event} at {frame.f_code.co_filename}:{frame.f_lineno}, from {caller.f_code.co_name}")
             raise Interrupted
 
 
-def interrupt_everywhere(action: Callable[[], object], check: Callable[[], None]) -> None:
+def interrupt_everywhere(action: Callable[[], object], check: Callable[[], object]) -> None:
     """Runs the check in another thread after each interrupt."""
     interrupter = Interrupter()
     uninterrupted = 0
@@ -75,6 +82,10 @@ def interrupt_everywhere(action: Callable[[], object], check: Callable[[], None]
         except Exception as problem:
             raise AssertionError(f"after the interrupt: {interrupter.points[-1:]}") from problem
     assert interrupter.points
+
+
+def threads_named(name: str) -> set[threading.Thread]:
+    return {thread for thread in threading.enumerate() if thread.name == name}
 
 
 class Application:
@@ -153,6 +164,97 @@ def test_an_interrupted_wait_for_a_lock_leaves_the_client_usable(application: Ap
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_an_interrupted_fork_leaves_the_client_usable(application: Application) -> None:
     interrupt_everywhere(application.fork, application.check)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("kind", ["watch", "mirror"])
+def test_a_forked_child_resumes_after_its_first_read_was_interrupted(db: Client, kind: str) -> None:
+    key = f"interrupts/child/{kind}"
+    watch, mirror = db.watch(key), db.mirror(key)
+
+    def has_seen(value: bytes) -> bool:
+        if kind == "mirror":
+            return mirror.get(key) == value and len(threads_named("vaylix mirror")) == 1
+        return any(change.value == value for change in iter(watch.poll, None))
+
+    def in_child(skip: int) -> bool:
+        was_interrupted = Interrupter(skip).run(watch.poll if kind == "watch" else mirror.snapshot)
+        value = b"%d" % db.increment(key)
+        eventually(lambda: has_seen(value))
+        return was_interrupted
+
+    # The exit status of a child: 0 if it was interrupted, 1 if it ran past the last point, 2 after a failure.
+    status = 0
+    with watch, mirror:
+        for skip in itertools.count():
+            child = os.fork()
+            if child == 0:
+                status = 2
+                try:
+                    status = 0 if in_child(skip) else 1
+                finally:
+                    os._exit(status)
+            status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            if status:
+                break
+    assert status == 1, f"after the interrupt at point {skip}"
+    assert skip > 0
+
+
+@pytest.mark.parametrize("kind", ["lease", "lock"])
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited:RuntimeWarning")
+def test_no_lease_is_renewed_after_its_caller_was_interrupted(db: Client, kind: str) -> None:
+    names = (f"interrupts/orphan/{number}" for number in itertools.count())
+    before = threads_named("vaylix lease")
+    interrupt_everywhere(
+        lambda: db.lease(60).close() if kind == "lease" else db.lock(next(names)).release(),
+        lambda: db.increment("interrupts/orphan"),
+    )
+    gc.collect()
+    eventually(lambda: threads_named("vaylix lease") <= before)
+
+
+def test_a_signal_handler_may_close_a_mirror_within_a_call(db: Client) -> None:
+    """The interrupted call may hold the mutex that the mirror's thread needs in order to end."""
+    mirror = db.mirror("interrupts/closed")
+    in_threads(1, lambda _: locked(db._runtime.watch_mutex, mirror.close))
+
+
+@pytest.mark.parametrize("interrupts", [1, 2])
+def test_an_interrupt_does_not_lose_the_call_of_the_thread_that_reads(
+    db: Client, server: Cluster, monkeypatch: pytest.MonkeyPatch, interrupts: int
+) -> None:
+    """The interrupt comes while this thread holds the other thread's call. A second one aborts the recovery."""
+    key = f"interrupts/reader/{interrupts}"
+    lane = db._runtime.writes.lane
+    db.increment(key)
+
+    def lose_calls(_: float) -> bool:
+        lane.disconnect(closed())
+        lane.waiting.clear()
+        raise Interrupted
+
+    def interrupt_recovery() -> None:
+        if threading.current_thread() is threading.main_thread():
+            raise Interrupted
+        Lane.recover(lane)
+
+    counted = []
+    reader = threading.Thread(target=lambda: counted.append(db.increment(key)), daemon=True)
+    server.nodes[0].freeze()
+    try:
+        reader.start()
+        eventually(lambda: lane.connection is not None and lane.connection.sent)
+        monkeypatch.setattr(lane, "push", lose_calls)
+        if interrupts == 2:
+            monkeypatch.setattr(lane, "recover", interrupt_recovery)
+        with pytest.raises(Interrupted):
+            db.increment("interrupts/reader/main")
+    finally:
+        server.nodes[0].thaw()
+    reader.join(SECONDS_MAX)
+    assert counted == [2]
 
 
 def test_an_interrupt_while_another_thread_reads_the_responses(application: Application) -> None:
