@@ -230,7 +230,7 @@ def open_files() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def in_threads(count: int, work: Callable[[int], None]) -> None:
+def in_threads(count: int, work: Callable[[int], object]) -> None:
     """Has each thread do this, and raises what one of them has raised."""
     problems: list[BaseException] = []
 
