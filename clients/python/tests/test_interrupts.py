@@ -9,6 +9,7 @@ import logging
 import os
 import sys
 import threading
+import traceback
 from collections.abc import Iterator
 from types import FrameType
 from typing import Callable
@@ -175,11 +176,14 @@ def test_a_forked_child_resumes_after_its_first_read_was_interrupted(db: Client,
 
     def has_seen(value: bytes) -> bool:
         if kind == "mirror":
-            return mirror.get(key) == value and len(threads_named("vaylix mirror")) == 1
+            return mirror.get(key) == value
         return any(change.value == value for change in iter(watch.poll, None))
 
     def in_child(skip: int) -> bool:
         was_interrupted = Interrupter(skip).run(watch.poll if kind == "watch" else mirror.snapshot)
+        if kind == "mirror":
+            mirror.snapshot()
+            eventually(lambda: len(threads_named("vaylix mirror")) == 1)
         value = b"%d" % db.increment(key)
         eventually(lambda: has_seen(value))
         return was_interrupted
@@ -193,6 +197,8 @@ def test_a_forked_child_resumes_after_its_first_read_was_interrupted(db: Client,
                 status = 2
                 try:
                     status = 0 if in_child(skip) else 1
+                except Exception:  # noqa: BLE001 - the parent fails
+                    traceback.print_exc()
                 finally:
                     os._exit(status)
             status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
