@@ -19,7 +19,7 @@ from cluster import PASSWORD, USER, Cluster
 from support import SECONDS_MAX, eventually, in_threads
 
 import vaylix
-from vaylix import Client
+from vaylix import Client, _threads
 from vaylix._connection import closed
 from vaylix._lane import Lane
 from vaylix._mutex import locked
@@ -225,6 +225,42 @@ def test_a_signal_handler_may_close_a_mirror_within_a_call(db: Client) -> None:
     """The interrupted call may hold the mutex that the mirror's thread needs in order to end."""
     mirror = db.mirror("interrupts/closed")
     in_threads(1, lambda _: locked(db._runtime.watch_mutex, mirror.close))
+
+
+def test_a_signal_handler_may_use_a_watch_within_a_read_of_a_mirror(db: Client) -> None:
+    key = "interrupts/nested"
+    watch, mirror = db.watch(key), db.mirror(key)
+
+    def handle() -> None:
+        for _ in range(10):
+            db.increment(key)
+            assert watch.poll(SECONDS_MAX)
+        watch.close()
+        mirror.close()
+
+    in_threads(1, lambda _: locked(mirror._lock, handle))
+
+
+def test_a_second_interrupt_does_not_leave_the_others_without_a_reader(
+    db: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Here no thread takes the place of a reader that has gone silent."""
+    monkeypatch.setattr(_threads, "ALIVE_SECONDS", 10 * SECONDS_MAX)
+    shared = db._runtime.writes
+    db.increment("interrupts/twice")
+
+    def interrupt_once(owner: object, method: str) -> None:
+        def interrupt(*_: object) -> None:
+            delattr(owner, method)
+            raise Interrupted
+
+        setattr(owner, method, interrupt)
+
+    interrupt_once(shared.lane, "received")
+    interrupt_once(shared.lane, "recover")
+    with pytest.raises(Interrupted):
+        db.increment("interrupts/twice")
+    in_threads(1, lambda _: db.increment("interrupts/twice"))
 
 
 @pytest.mark.parametrize("interrupts", [1, 2])
