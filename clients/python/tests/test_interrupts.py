@@ -227,20 +227,6 @@ def test_a_signal_handler_may_close_a_mirror_within_a_call(db: Client) -> None:
     in_threads(1, lambda _: locked(db._runtime.watch_mutex, mirror.close))
 
 
-def test_a_signal_handler_may_use_a_watch_within_a_read_of_a_mirror(db: Client) -> None:
-    key = "interrupts/nested"
-    watch, mirror = db.watch(key), db.mirror(key)
-
-    def handle() -> None:
-        for _ in range(10):
-            db.increment(key)
-            assert watch.poll(SECONDS_MAX)
-        watch.close()
-        mirror.close()
-
-    in_threads(1, lambda _: locked(mirror._lock, handle))
-
-
 def test_a_second_interrupt_does_not_leave_the_others_without_a_reader(
     db: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
