@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 
 import pytest
-import support  # noqa: F401 - finds the servers of the conformance suite
+import support  # finds the servers of the conformance suite
 from cluster import Cluster
 
 import vaylix
@@ -15,6 +16,23 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Names each test that did not run."""
     for report in terminalreporter.stats.get("skipped", []):
         terminalreporter.write_line(f"SKIPPED: {report.longrepr[2].removeprefix('Skipped: ')} ({report.nodeid})")
+
+
+@pytest.fixture(autouse=True)
+def no_leftovers() -> Iterator[None]:
+    """Fails a test that leaves a mirror or a lease running. Later tests would see its logs, and its thread, also in a forked child."""
+    names = "vaylix mirror", "vaylix lease"
+    before = support.threads_named(*names)
+
+    def have_ended() -> bool:
+        if support.threads_named(*names) <= before:
+            return True
+        # A thread also ends when its owner is collected.
+        gc.collect()
+        return False
+
+    yield
+    support.eventually(have_ended)
 
 
 @pytest.fixture(scope="session")

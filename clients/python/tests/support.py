@@ -250,6 +250,10 @@ def in_threads(count: int, work: Callable[[int], object]) -> None:
         raise problems[0]
 
 
+def threads_named(*names: str) -> set[threading.Thread]:
+    return {thread for thread in threading.enumerate() if thread.name in names}
+
+
 def eventually(check: Callable[[], object]) -> None:
     """Waits until this is true."""
     deadline = time.monotonic() + SECONDS_MAX

@@ -10,6 +10,7 @@ import random
 import signal
 import threading
 import time
+import weakref
 from collections.abc import Iterator
 
 import pytest
@@ -321,10 +322,13 @@ def test_forgotten_mirrors_and_watches_leave_nothing(db: Client, monkeypatch: py
         db.watch("forgotten/")
     eventually(lambda: open_files() <= before[0] and threading.active_count() <= before[1])
     seen: list[str] = []
-    db.mirror("forgotten/", on_change=lambda change: seen.append(change.key))
+    find = weakref.ref(db.mirror("forgotten/", on_change=lambda change: seen.append(change.key)))
     gc.collect()
     db.set("forgotten/a", 1)
     eventually(lambda: seen == ["forgotten/a"])
+    mirror = find()
+    assert mirror is not None
+    mirror.close()
 
 
 def test_mirror(db: Client) -> None:

@@ -16,7 +16,7 @@ from typing import Callable
 
 import pytest
 from cluster import PASSWORD, USER, Cluster
-from support import SECONDS_MAX, eventually, in_threads
+from support import SECONDS_MAX, eventually, in_threads, threads_named
 
 import vaylix
 from vaylix import Client, _threads
@@ -83,10 +83,6 @@ def interrupt_everywhere(action: Callable[[], object], check: Callable[[], objec
         except Exception as problem:
             raise AssertionError(f"after the interrupt: {interrupter.points[-1:]}") from problem
     assert interrupter.points
-
-
-def threads_named(name: str) -> set[threading.Thread]:
-    return {thread for thread in threading.enumerate() if thread.name == name}
 
 
 class Application:
