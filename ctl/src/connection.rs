@@ -1,8 +1,8 @@
 //! Endpoints: which one a request is sent to, how the connection is made, and where the request is retried.
 //!
 //! The first endpoint that answers is kept, so that all requests of one invocation see the same node. Another one is
-//! tried only as long as no change has been requested. A node whose first answer may be stale is kept only if no
-//! other endpoint has a current one.
+//! tried only as long as no change has been requested. An answer that may be stale is an error, unless the command
+//! accepts it and no other endpoint has a current one.
 
 mod confirmation;
 
@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -36,7 +35,7 @@ use vaylix_tls::ClientFiles;
 pub(crate) use self::confirmation::Unconfirmed;
 use crate::connect::{ConnectionErrors, HTTP_2, dial, next_address};
 use crate::error::{Credential, Effect, Error, ErrorKind, FailedEndpoint, ServerError};
-use crate::output::{Waiting, print_status};
+use crate::output::Waiting;
 use crate::password::is_jwt;
 use crate::password_file::PasswordFile;
 use crate::render::time;
@@ -44,6 +43,8 @@ use crate::settings::{Login, Settings};
 
 /// Marks a read that no leader has confirmed.
 const STALE_HEADER: &str = "vaylix-stale";
+/// Asks a node to answer such a read instead of refusing it.
+const ACCEPT_STALE_HEADER: &str = "vaylix-accept-stale";
 
 /// Default timeout of a request, slightly longer than that of the server.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(65);
@@ -171,9 +172,9 @@ pub(crate) struct Client {
     pub(crate) password_file: Option<PasswordFile>,
     timeout: Option<Duration>,
     node: Option<ConnectedNode>,
-    /// Shared by clones, so that a command warns once.
-    has_warned_of_stale_data: Arc<AtomicBool>,
-    refuses_stale_data: bool,
+    /// Whether a read may have data that no leader has confirmed. Such a client requests no change, so that none
+    /// rests on old data.
+    pub(crate) accepts_stale_data: bool,
     /// Whether a request goes to the other endpoints if the node that has answered before is unavailable.
     may_change_node: bool,
 }
@@ -189,8 +190,7 @@ impl Client {
             password_file: None,
             timeout: settings.timeout,
             node: None,
-            has_warned_of_stale_data: Arc::default(),
-            refuses_stale_data: false,
+            accepts_stale_data: false,
             may_change_node: false,
         })
     }
@@ -374,13 +374,16 @@ impl Client {
         message: Bytes,
         method: impl AsyncFn(Grpc<Channel>, Request<Bytes>) -> Result<Response<R>, Status>,
     ) -> Result<R, Error> {
+        if kind.effect == Effect::Change {
+            self.check_may_change()?;
+        }
+
         let mut deadline = None;
         loop {
             let mut is_leader_changing = false;
             let response = self.send_to_endpoints(kind, &message, &method, &mut is_leader_changing).await;
 
             let may_succeed_later = match &response {
-                Err(Error::Stale(_)) => true,
                 // The leader that a node has named may be stopping, or unreachable from here.
                 Err(Error::Unreachable(_)) => is_leader_changing,
                 Err(Error::Refused(refusal)) => is_leader_changing && is_of_unavailable_node(refusal, kind),
@@ -392,6 +395,14 @@ impl Client {
             }
             tokio::time::sleep(LEADER_PAUSE).await;
         }
+    }
+
+    /// Fails if the client accepts stale data.
+    pub(crate) fn check_may_change(&self) -> Result<(), Error> {
+        if self.accepts_stale_data {
+            return Err(Error::usage("--stale applies only to commands that change nothing"));
+        }
+        Ok(())
     }
 
     /// When a wait for a new leader that begins now is given up.
@@ -473,6 +484,7 @@ impl Client {
             };
             let lacks_leader = refusal.is(Stable::FollowerWriteRejected) && !kind.is_pinned;
             *is_leader_changing |= lacks_leader && !refusal.is_for(reason::ELECTION_OVERDUE);
+            *is_leader_changing |= refusal.is_for(reason::READ_UNCONFIRMED);
             if lacks_leader
                 && !was_redirected
                 && let Some(leader) = &refusal.leader
@@ -501,20 +513,16 @@ impl Client {
             }
         }
         if let Some((node, answer)) = stale {
-            if self.refuses_stale_data {
-                return Err(Error::Stale(node.address));
+            if self.accepts_stale_data {
+                self.node = Some(node);
+                return answer;
             }
-            self.node = Some(node);
-            self.warn_of_stale_data()?;
-            return answer;
+            // A node of 0.19 only marks the response, and so does every node for a status.
+            *is_leader_changing = true;
+            refused = Some(Box::new(ServerError::read_unconfirmed()));
         }
         // The error of a server that answered says more than those of unreachable ones.
         Err(refused.map_or(Error::Unreachable(failures), Error::Refused))
-    }
-
-    /// Makes a read fail if no leader confirms it.
-    pub(crate) fn refuse_stale_data(&mut self) {
-        self.refuses_stale_data = true;
     }
 
     /// Lets a command continue at another endpoint when its node stops. For commands that concern no single node.
@@ -522,23 +530,14 @@ impl Client {
         self.may_change_node = true;
     }
 
-    /// Warns once that the node's data may be stale.
-    fn warn_of_stale_data(&self) -> Result<(), Error> {
-        if !self.has_warned_of_stale_data.swap(true, Ordering::Relaxed) {
-            let address = self.address();
-            print_status(&format!(
-                "warning: the node at {address} could not confirm this read with a leader, so the data may be \
-                 out of date"
-            ))?;
-        }
-        Ok(())
-    }
-
     /// A request with the credentials of the login.
     pub(crate) fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
+        }
+        if self.accepts_stale_data {
+            request.metadata_mut().insert(ACCEPT_STALE_HEADER, MetadataValue::from_static("true"));
         }
         request
     }

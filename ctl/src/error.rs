@@ -6,6 +6,7 @@ use std::path::Path;
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
+use vaylix_admin_proto::reason;
 use vaylix_proto::Code as Stable;
 
 /// Whether a request changes something. This determines what a lost response means.
@@ -35,12 +36,6 @@ pub(crate) enum Error {
          until you reconnect or stop it"
     )]
     Unconfirmed(String),
-    /// No leader has confirmed a read of the node at this address, and the command accepts no stale data.
-    #[error(
-        "the node at {0} could not confirm this read with a leader, so its data may be out of date; try again, \
-         or use another endpoint"
-    )]
-    Stale(String),
     /// A change was requested, and its outcome is unknown.
     #[error("outcome unknown: {0}; check before retrying")]
     OutcomeUnknown(FailedEndpoint),
@@ -72,7 +67,7 @@ impl Error {
     /// The exit status of the process.
     pub(crate) fn exit_status(&self) -> u8 {
         match self {
-            Self::Refused(_) | Self::Stale(_) | Self::Local(_) | Self::Negative | Self::Io(_) => 1,
+            Self::Refused(_) | Self::Local(_) | Self::Negative | Self::Io(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) | Self::Incomplete(_) | Self::Unconfirmed(_) => 3,
             Self::OutcomeUnknown(_) => 4,
@@ -84,7 +79,7 @@ impl Error {
         matches!(self, Self::Refused(refusal) if refusal.is(code))
     }
 
-    /// Whether a server has refused the request for this [reason](vaylix_admin_proto::reason).
+    /// Whether a server has refused the request for this [`reason`].
     pub(crate) fn is_for(&self, reason: &str) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.is_for(reason))
     }
@@ -206,12 +201,26 @@ pub(crate) enum Credential {
 }
 
 impl ServerError {
+    /// What a node answers to a read that no leader confirms.
+    pub(crate) fn read_unconfirmed() -> Self {
+        Self {
+            code: Stable::ReplicationAcknowledgementUnavailable.code().to_owned(),
+            reason: Some(reason::READ_UNCONFIRMED.to_owned()),
+            message: "the node could not confirm this read with a leader, so its data may be out of date"
+                .to_owned(),
+            leader: None,
+            status: Code::Unavailable,
+            field: None,
+            credential: Credential::Other,
+        }
+    }
+
     /// Whether it has this stable code.
     pub(crate) fn is(&self, code: Stable) -> bool {
         self.code == code.code()
     }
 
-    /// Whether it has this [reason](vaylix_admin_proto::reason).
+    /// Whether it has this [`reason`].
     pub(crate) fn is_for(&self, reason: &str) -> bool {
         self.reason.as_deref() == Some(reason)
     }
@@ -264,6 +273,9 @@ impl ServerError {
                  whether the cluster has lost quorum"
             }
             Stable::FollowerWriteRejected => "the leader has changed; try again",
+            Stable::ReplicationAcknowledgementUnavailable if self.is_for(reason::READ_UNCONFIRMED) => {
+                "try again, or use another endpoint; a command that only reads accepts old data with --stale"
+            }
             Stable::MaintenanceModeEnabled => "see `vaylixctl maintenance status`",
             _ => return None,
         })
@@ -431,7 +443,7 @@ mod tests {
             let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Read) else {
                 panic!("{status}")
             };
-            refusal.is_for(vaylix_admin_proto::reason::REMOVED)
+            refusal.is_for(reason::REMOVED)
         };
         assert!(is_removed("any words", &[("reason", "removed")]));
         assert!(!is_removed("any words", &[("reason", "of_a_later_release")]));

@@ -98,6 +98,9 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "SECONDS",
           value_parser = seconds(86_400))]
     pub(crate) timeout: Option<u64>,
+    /// If no leader confirms a read or a backup, use the node's own data, which may lack acknowledged writes
+    #[arg(long, global = true)]
+    pub(crate) stale: bool,
     /// Skip confirmation prompts
     #[arg(short, long, global = true)]
     pub(crate) yes: bool,
@@ -681,9 +684,6 @@ pub(crate) struct SaveBackup {
     /// Overwrite the output file if it exists
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Allow a backup from a node that has lost quorum. The backup may be missing acknowledged writes
-    #[arg(long)]
-    pub(crate) stale: bool,
 }
 
 /// The commands for backups.

@@ -1,15 +1,15 @@
 //! What `--if-not-exists` does for an object that exists.
 //!
 //! A command looks for its object first, because the audit log records a refused creation as an error. If that look
-//! is denied, may be stale or finds nothing, the leader decides.
+//! is denied, is unconfirmed or finds nothing, the leader decides.
 
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::{
     GetRightsRequest, Grant, ListRolesRequest, ListUsersRequest, PageRequest, Right, User,
 };
+use vaylix_admin_proto::{Unary, reason};
 
 use super::Session;
 use super::access::unless_denied;
@@ -36,10 +36,8 @@ async fn current_list<M: Unary>(
     next_token: impl Fn(&mut M::Response) -> &mut String,
 ) -> Result<M::Response, Error> {
     let mut client = session.client.clone();
-    client.refuse_stale_data();
-
     match client.list(request, next_token).await {
-        Err(Error::Stale(_)) => Ok(M::Response::default()),
+        Err(error) if error.is_for(reason::READ_UNCONFIRMED) => Ok(M::Response::default()),
         answer => Ok(unless_denied(answer)?.unwrap_or_default()),
     }
 }

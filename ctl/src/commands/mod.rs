@@ -162,6 +162,7 @@ fn open_session(
 ) -> Result<(Session, Settings, Option<settings::Login>), Error> {
     let settings = Settings::resolve(global, |name| std::env::var(name).ok())?;
     let mut client = Client::new(&settings)?;
+    client.accepts_stale_data = global.stale;
     let mut login = match global.disable_auth || !needs_login {
         true => None,
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
@@ -305,6 +306,18 @@ fn concerns_whole_cluster(command: &Command) -> bool {
     )
 }
 
+/// Whether a command reports on the cluster itself, which an operator needs most without a quorum.
+fn reports_status(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Members
+            | Command::Upgrade(UpgradeVerb::Status)
+            | Command::Maintenance { action: MaintenanceAction::Status }
+            | Command::Archive(ArchiveVerb::Status)
+            | Command::Audit(_)
+    )
+}
+
 async fn dispatch(
     options: &Options,
     mut session: Session,
@@ -314,6 +327,7 @@ async fn dispatch(
     if concerns_whole_cluster(&options.command) {
         session.client.allow_change_of_node();
     }
+    session.client.accepts_stale_data |= reports_status(&options.command);
     match &options.command {
         Command::Status { watch: false } => cluster::status(session).await,
         Command::Status { watch: true } => cluster::watch(session).await,

@@ -123,7 +123,7 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     }
 
     let mut answer = session.client.call(Kind::CHANGE, message).await;
-    // The list of users may have been stale, or another run of the script may have created the application meanwhile.
+    // The list of users may have been unavailable, or another run may have created the application meanwhile.
     if *if_not_exists && answer.as_ref().is_err_and(|error| error.is(Code::UserAlreadyExists)) {
         let user = existing::find_user(&session, name).await?;
         return existing::check_application(&mut session, name, user.as_ref(), &grants, &without_quota).await;

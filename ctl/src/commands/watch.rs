@@ -8,6 +8,7 @@ use vaylix_proto::Code as Stable;
 
 use super::Session;
 use super::keys::{SECRET, value_cell};
+use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::WatchChoice;
 use crate::output::{print, print_status};
@@ -59,6 +60,10 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
         reveal: choice.reveal,
         ..Default::default()
     };
+    // A node of 0.19 starts a watch from unconfirmed data without saying so. This read finds a current node.
+    session.client.allow_change_of_node();
+    session.client.call(Kind::READ, WhoAmIRequest {}).await?;
+
     let mut watch = Watch { request, has_begun: false, silent_since: None };
     loop {
         let reason = match watch.follow(&mut session).await {

@@ -21,6 +21,8 @@ pub mod reason {
     pub const ELECTION_OVERDUE: &str = "election_overdue";
     /// The node refuses the password, but may lack a recent change.
     pub const PASSWORD_UNCONFIRMED: &str = "password_unconfirmed";
+    /// No leader confirms that the node's data is current, and the request accepts no stale data.
+    pub const READ_UNCONFIRMED: &str = "read_unconfirmed";
     /// No quorum confirms the state that a backup would have.
     pub const BACKUP_UNCONFIRMED: &str = "backup_unconfirmed";
     /// The leader is adding or removing another member.

@@ -19,7 +19,7 @@ pub(crate) const ADMISSIONS_MAX: usize = 16;
 /// until this node sees that the password has changed.
 pub(crate) const LOGIN_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long a read of the control plane waits for a follower to catch up, before it is answered as possibly stale.
+/// How long a read of the control plane waits for a follower to catch up.
 pub(crate) const READ_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node waits for the newest access rules before it refuses a password, a token or a certificate.

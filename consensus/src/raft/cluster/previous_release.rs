@@ -21,6 +21,9 @@
 //! - `backup::previous_release` and the lookup in `backup::create`, in `ctl`
 //! - the users and tokens that `Policy::is_untouched` counts
 //!
+//! For watches at a node of 0.19, which does not confirm their first keys:
+//! - the read before `vaylixctl watch` begins
+//!
 //! The errors that `vaylixctl` recognizes by their words:
 //! - "was removed from its cluster", "no majority confirms" and "has had no leader for", in `access`
 //! - "another membership change is in progress" and "entries behind; retry later", in `ClusterError`

@@ -30,7 +30,6 @@ pub(super) fn run(verb: &AccessVerb, global: &Global, ui: Ui) -> Result<(), Erro
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = || {
         let (mut session, ..) = open_session(global, ui, &runtime, true)?;
-        session.client.refuse_stale_data();
         session.client.allow_change_of_node();
         Ok::<_, Error>(session)
     };

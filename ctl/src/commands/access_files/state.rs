@@ -1,4 +1,4 @@
-//! Reads what a plan depends on. A failed or stale read is an error, and never means that something is absent.
+//! Reads what a plan depends on. A failed read is an error, and never means that something is absent.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,6 @@ use crate::render::escaped;
 
 pub(super) async fn read(session: &mut Session, pruning: Pruning) -> Result<(State, Caller), Error> {
     let client = &mut session.client;
-    // The first response chooses the node, so it must be one that can be stale.
     let listed = client.call(Kind::READ, api::ListPrefixesRequest {}).await?;
 
     // Other logins see only some of the prefixes.

@@ -637,6 +637,7 @@ pub(super) async fn upload(
 ) -> Result<UploadBackupResponse, Error> {
     let node = client.connected_node().await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_BUFFERED_MAX);
+    client.check_may_change()?;
     let request = client.request(ReceiverStream::new(receiver));
     let mut service = BackupServiceClient::new(node.channel.clone());
     let sending = async {

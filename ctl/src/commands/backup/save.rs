@@ -31,7 +31,7 @@ struct Saved {
 }
 
 pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Error> {
-    let SaveBackup { file, replace, stale, .. } = options;
+    let SaveBackup { file, replace, .. } = options;
     let is_output = file == Path::new(STANDARD_STREAM);
     let Saved { mut client, answer, .. } = if is_output {
         save_to_output(&session.client, options).await?
@@ -48,9 +48,10 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
         saved
     };
 
-    if *stale {
-        print_status("warning: with --stale, the backup may be missing acknowledged writes")?;
-    } else if let Some(BackupSummary { created_at_ms, .. }) = answer.backup {
+    // A backup that may lack acknowledged writes must not silence the alert.
+    if !client.accepts_stale_data
+        && let Some(BackupSummary { created_at_ms, .. }) = answer.backup
+    {
         // The node closes a connection whose pings got no answer while this program checked and wrote.
         client.disconnect();
         // The backup is good without it, and the alert shows if this keeps failing.
@@ -127,12 +128,12 @@ async fn fetch_from(
     destination: Destination<'_>,
 ) -> Result<(SaveBackupResponse, Manifest), Error> {
     let mut download = Download::begin(destination)?;
-    let SaveBackup { content, stale, .. } = *options;
+    let content = options.content;
     let request = SaveBackupRequest {
         with_users: previous_release::with_users(client, content).await?,
         with_prefixes: !content.keys_only,
         keys_only: content.keys_only,
-        stale,
+        stale: client.accepts_stale_data,
     };
     let mut stream = client.open(request).await?;
     let failed = |reason: &str| {

@@ -132,8 +132,8 @@ fn differs(
         Some(name) => {
             // The options for endpoints, login and TLS are those of the first cluster.
             let (context, config) = (Some(name.clone()), global.config.clone());
-            let Global { timeout, disable_auth, .. } = *global;
-            let other = open(&Global { context, config, timeout, disable_auth, ..Global::default() })?;
+            let Global { timeout, disable_auth, stale, .. } = *global;
+            let other = open(&Global { context, config, timeout, disable_auth, stale, ..Global::default() })?;
             if other.context.is_none() {
                 return Err(Error::Usage(format!("the context {name} has no endpoints")));
             }

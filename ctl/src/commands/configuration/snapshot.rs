@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::{Moment, prefixes};
 use crate::commands::Session;
@@ -29,7 +30,16 @@ impl Snapshot {
     pub(super) async fn now(session: &mut Session, prefix: &str, reveal: bool) -> Result<Self, Error> {
         check_text(session, prefix).await?;
         let request = WatchRequest { pattern: format!("{prefix}*"), reveal, ..Default::default() };
-        let mut stream = session.client.open(request).await?;
+        let mut stream = match session.client.open(request).await {
+            // A node that receives no changes starts no watch.
+            Err(error)
+                if session.client.accepts_stale_data
+                    && error.is(Code::ReplicationAcknowledgementUnavailable) =>
+            {
+                return Self::of_pages(session, prefix, None, reveal, false).await;
+            }
+            stream => stream?,
+        };
         let mut snapshot = Self::default();
         loop {
             let response = tokio::time::timeout(SILENCE_TIME_MAX, stream.next()).await.unwrap_or(Ok(None))?;
@@ -58,29 +68,46 @@ impl Snapshot {
         skip_gaps: bool,
     ) -> Result<Self, Error> {
         prefixes::check_history(session, prefix).await?;
+        Self::of_pages(session, prefix, Some(at), reveal, skip_gaps).await
+    }
+
+    /// Without `at`, it fails if any key changes between two pages.
+    async fn of_pages(
+        session: &mut Session,
+        prefix: &str,
+        at: Option<Moment>,
+        reveal: bool,
+        skip_gaps: bool,
+    ) -> Result<Self, Error> {
         let (mut snapshot, mut token) = (Self::default(), String::new());
+        let mut first_revision = None;
         loop {
             let request = ListKeysRequest {
                 prefix: prefix.to_owned(),
                 page: Some(PageRequest { size: PAGE_SIZE, token }),
                 values: true,
                 reveal,
-                at_revision: at.revision(),
-                at_time_ms: at.time_ms(),
+                details: at.is_none(),
+                at_revision: at.and_then(Moment::revision),
+                at_time_ms: at.and_then(Moment::time_ms),
                 skip_gaps,
                 binary_keys: true,
                 ..Default::default()
             };
             let page = prefixes::list_keys(session, request).await?;
-            page.keys.iter().try_for_each(refuse_binary)?;
-            for KeySummary { key, value, secret, expires_at_ms, .. } in page.keys {
+            if at.is_none() && *first_revision.get_or_insert(page.revision) != page.revision {
+                return Err(Error::Local("the keys changed while they were read; try again".to_owned()));
+            }
+            page.keys.iter().filter(|key| key.lease == 0).try_for_each(refuse_binary)?;
+            for KeySummary { key, value, secret, expires_at_ms, lease, .. } in page.keys {
                 let Some(value) = value.or((secret && !reveal).then(Vec::new)) else {
                     return Err(Error::Local(format!(
                         "the value of {} is too long for the control plane",
                         escaped(&key)
                     )));
                 };
-                snapshot.add(prefix, KeyEntry { key, value, secret, expires_at_ms, ..Default::default() });
+                snapshot
+                    .add(prefix, KeyEntry { key, value, secret, expires_at_ms, lease, ..Default::default() });
             }
             if page.next_token.is_empty() {
                 return Ok(Self { revision: page.revision, ..snapshot });
