@@ -127,7 +127,7 @@ impl Configuration {
         let prefix = name.clone();
         let configuration = self.clone();
         let plan = move |root: &StateView, now_ms| {
-            let (edit, mut change) = plan(&configuration, root, &prefix, update.as_ref())?;
+            let (edit, mut change) = plan(&configuration, root, &prefix, update.as_ref(), root.now(now_ms))?;
             if is_dry_run && let Some(update) = &update {
                 change.masked_counts = masked_counts(root, &prefix, &update.added_secrets, now_ms);
             }
@@ -149,6 +149,7 @@ fn plan(
     root: &StateView,
     prefix: &str,
     update: Option<&PrefixUpdate>,
+    now_ms: u64,
 ) -> Result<(Option<Edit>, PrefixChange), ErrorReply> {
     let before = root.key_history();
     let present = before.prefixes().get(prefix);
@@ -187,7 +188,7 @@ fn plan(
     let after = root.key_history_after(&[edit.clone().into_change()]);
     flags.check_new_prefix(root, prefix, after.prefixes())?;
     let view = view_of(&after, prefix).or_else(|| view_of(before, prefix));
-    let dropped_count = (before.record_count() - after.record_count()) as u64;
+    let dropped_count = before.retained_count(now_ms).saturating_sub(after.retained_count(now_ms)) as u64;
     Ok((Some(edit), PrefixChange { view, dropped_count, masked_counts: Vec::new() }))
 }
 

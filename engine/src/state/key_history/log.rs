@@ -334,6 +334,13 @@ impl Log {
         Some(oldest.origin.at.time_ms.saturating_add(self.limits.age_ms))
     }
 
+    /// The number of records that are too old at this time.
+    pub(super) fn overdue_count(&self, now_ms: u64) -> usize {
+        let deadlines =
+            self.iter().rev().map(|record| record.origin.at.time_ms.saturating_add(self.limits.age_ms));
+        deadlines.take_while(|deadline_ms| *deadline_ms <= now_ms).count()
+    }
+
     /// Returns the number of its records.
     pub(super) fn drop_oldest_revision(&mut self) -> usize {
         let Some(at) = self.by_revision.get_max().map(|(_, oldest)| oldest.origin.at) else { return 0 };

@@ -113,6 +113,12 @@ impl KeyHistory {
         self.logs.values().map(Log::len).sum()
     }
 
+    /// The number of records that are not too old at this time. The next sweep drops the others.
+    #[must_use]
+    pub fn retained_count(&self, now_ms: u64) -> usize {
+        self.logs.values().map(|log| log.len() - log.overdue_count(now_ms)).sum()
+    }
+
     /// The history of an image: one log for each of these prefixes that has history, in order.
     pub(super) fn from_logs<E>(
         prefixes: ManagedPrefixes,
