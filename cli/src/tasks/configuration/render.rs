@@ -16,7 +16,6 @@ use vaylix_client::Options;
 use super::keys::{Keys, Selection, Snapshot, Voice};
 use super::renderer::{self, Renderer};
 use super::target::{Method, Target};
-use super::template::Rendered;
 use super::{PAUSE_MAX, PAUSE_MIN, hook, tell, tell_problem};
 use crate::error::TaskError;
 use crate::output::print_document;
@@ -45,6 +44,7 @@ const TURN_POLL: Duration = Duration::from_millis(20);
                   {% for name, value in under(\"hosts/\") | items %}\n                                        \
                   the keys under shop/hosts/, sorted by name; at least one must exist\n  \
                   under(\"hosts/\", allow_empty=true)     the keys under shop/hosts/, if there are any\n  \
+                  {% if keys.debug %}                   true unless the value is false, 0 or empty\n  \
                   | int, | float, | bool, | fromjson    convert a string to a number, a boolean, a list or a map\n  \
                   | tojson, | toyaml, | b64encode       encode a value as a string\n  \
                   {{ env.HOME }}                        an environment variable, excluding the client's \
@@ -283,13 +283,10 @@ impl Render {
 
     fn text(&self, snapshot: &Snapshot) -> Result<String, Failure> {
         let layers = snapshot.layers(&self.words.selection).map_err(Failure::Text)?;
-        let Rendered { text, warning } = self.template.render(&layers).map_err(|error| match error {
+        let text = self.template.render(&layers).map_err(|error| match error {
             renderer::Error::Template(reason) => Failure::Text(reason),
             renderer::Error::Process(reason) => Failure::File(reason),
         })?;
-        if let Some(warning) = warning {
-            tell_problem(LOG, &warning);
-        }
         if text.trim().is_empty() && !self.words.selection.allow_empty {
             return Err(Failure::Text(
                 "the rendered template is empty; pass --allow-empty if this is expected".to_owned(),

@@ -14,7 +14,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::keys::Values;
-use super::template::{Rendered, Template, Texts};
+use super::template::{Template, Texts};
 use crate::tasks::program::own_process;
 
 /// The only argument of that process.
@@ -42,7 +42,7 @@ pub(super) enum Error {
     Process(String),
 }
 
-/// What the process reads from its standard input. It answers with a `Result<Rendered, String>`.
+/// What the process reads from its standard input. It answers with a `Result<String, String>`.
 #[derive(Serialize, Deserialize)]
 struct Job {
     name: String,
@@ -52,9 +52,9 @@ struct Job {
 }
 
 impl Job {
-    fn answer(self) -> Result<Rendered, String> {
+    fn answer(self) -> Result<String, String> {
         let template = Template::new(&self.name, &self.text)?;
-        self.keys.map_or_else(|| Ok(Rendered::default()), |keys| template.render(keys))
+        self.keys.map_or_else(|| Ok(String::new()), |keys| template.render(keys))
     }
 }
 
@@ -70,11 +70,11 @@ impl Renderer {
     }
 
     /// The text for the keys of these prefixes.
-    pub(super) fn render(&self, layers: &[(&str, &Values)]) -> Result<Rendered, Error> {
+    pub(super) fn render(&self, layers: &[(&str, &Values)]) -> Result<String, Error> {
         self.run(Some(super::template::texts(layers)))
     }
 
-    fn run(&self, keys: Option<Texts>) -> Result<Rendered, Error> {
+    fn run(&self, keys: Option<Texts>) -> Result<String, Error> {
         let job = Job { name: self.name.clone(), text: self.text.clone(), keys };
         match start() {
             Ok(process) => ask(process, &job),
@@ -98,7 +98,7 @@ fn start() -> io::Result<Child> {
     Err(io::Error::other(format!("the rendering process did not start correctly: {}", process.wait()?)))
 }
 
-fn ask(mut process: Child, job: &Job) -> Result<Rendered, Error> {
+fn ask(mut process: Child, job: &Job) -> Result<String, Error> {
     let mut answer = Vec::new();
     let mut said = Vec::new();
     let mut exchange = || -> io::Result<()> {
@@ -112,7 +112,7 @@ fn ask(mut process: Child, job: &Job) -> Result<Rendered, Error> {
     let exchanged = exchange();
     // A client whose parent ignores SIGCHLD gets no status, so a whole answer decides.
     let status = process.wait();
-    if let Ok(answer) = serde_json::from_slice::<Result<Rendered, String>>(&answer) {
+    if let Ok(answer) = serde_json::from_slice::<Result<String, String>>(&answer) {
         return answer.map_err(Error::Template);
     }
     let name = &job.name;

@@ -20,8 +20,8 @@ enum Misuse {
     Collection,
     #[error("a string is used as a boolean: convert it with | bool")]
     Switch,
-    #[error("a string such as '0' counts as true: convert it with | int, or compare it with ''")]
-    Zero,
+    #[error("a string such as no or off is ambiguous in a condition: convert it with | bool, or write != ''")]
+    AmbiguousCondition,
 }
 
 impl From<Misuse> for Error {
@@ -40,7 +40,7 @@ fn refuse_if(is_misused: bool, misuse: Misuse) -> Result<(), Error> {
 }
 
 /// The number that a text spells. Rust also reads `inf`, `nan` and `1.`, which are none here.
-fn spelled_number(value: &Value) -> Option<f64> {
+pub(super) fn spelled_number(value: &Value) -> Option<f64> {
     let text = value.as_str()?.trim();
     if !text.ends_with(|c: char| c.is_ascii_digit()) {
         return None;
@@ -119,13 +119,11 @@ pub(super) fn sliced(values: &[Value]) -> Result<(), Error> {
     refuse_if(values.iter().skip(1).any(spells_number), Misuse::Number)
 }
 
-/// `if A`. Every text but the empty one is true.
-pub(super) fn condition(values: &[Value]) -> Result<(), Error> {
-    let Some(value) = values.first() else { return Ok(()) };
+/// `if A`. `NO` is also a country, and `[]` is an empty list only after its conversion.
+pub(super) fn condition(value: &Value) -> Result<(), Error> {
     let text = value.as_str().unwrap_or_default().trim();
     refuse_if(matches!(text, "[]" | "{}"), Misuse::Collection)?;
-    refuse_if(["false", "no", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)), Misuse::Switch)?;
-    refuse_if(spelled_number(value) == Some(0.0), Misuse::Zero)
+    refuse_if(["no", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)), Misuse::AmbiguousCondition)
 }
 
 /// `A == B`. A text equals no other kind of value.

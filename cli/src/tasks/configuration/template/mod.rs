@@ -1,5 +1,6 @@
 //! Templates in the language of Jinja, over keys.
 
+mod conditions;
 mod filters;
 mod misuse;
 mod operators;
@@ -14,7 +15,6 @@ use std::sync::Arc;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value, escape_formatter};
-use serde::{Deserialize, Serialize};
 
 use self::filters::{DEPTH_MAX, check_defined};
 use super::keys::Values;
@@ -36,14 +36,6 @@ pub(super) fn texts(layers: &[(&str, &Values)]) -> Texts {
         }
     }
     keys
-}
-
-/// The result of a template.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Rendered {
-    pub(super) text: String,
-    /// Names the first condition that takes a text such as `off` for true. Its author may mean "is not empty".
-    pub(super) warning: Option<String>,
 }
 
 /// A template without errors of syntax.
@@ -84,30 +76,27 @@ impl<'a> Template<'a> {
             }
         });
         filters::add_to(&mut environment);
+        conditions::add_to(&mut environment);
         environment.add_template(name, text).map_err(|error| describe(&error))?;
         Ok(Self { environment, name })
     }
 
     /// The text for these keys.
-    pub(super) fn render(&self, keys: Texts) -> Result<Rendered, String> {
+    pub(super) fn render(&self, keys: Texts) -> Result<String, String> {
         let context = context(keys);
         let template = self.environment.get_template(self.name).map_err(|error| describe(&error))?;
-        let text = template.render(context.clone());
+        let text = operators::render(&self.environment, &template, context.clone());
         if let Err(error) = &text
             && error.kind() == ErrorKind::OutOfFuel
         {
             return Err(describe(error));
         }
-        let check = |with_conditions| {
-            operators::check(&self.environment, &template, context.clone(), with_conditions)
-        };
-        let warning = check(true).err().map(|error| describe(&error).replace("invalid operation: ", ""));
-        let checked = if warning.is_some() { check(false) } else { Ok(()) };
+        let checked = operators::check(&self.environment, &template, context);
         match (checked, text) {
             // Only the first rendering can name what is undefined.
             (Err(other), Err(error)) if !misuse::is_cause_of(&other) => Err(describe(&error)),
             (Err(error), _) | (Ok(()), Err(error)) => Err(describe(&error)),
-            (Ok(()), Ok(text)) => Ok(Rendered { text, warning }),
+            (Ok(()), Ok(text)) => Ok(text),
         }
     }
 }

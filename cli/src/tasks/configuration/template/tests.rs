@@ -1,12 +1,6 @@
 use super::*;
 
 fn render(text: &str) -> Result<String, String> {
-    let Rendered { text, warning } = render_and_warn(text)?;
-    assert_eq!(warning, None);
-    Ok(text)
-}
-
-fn render_and_warn(text: &str) -> Result<Rendered, String> {
     let values = |keys: &[(&str, &[u8])]| -> Values {
         keys.iter().map(|&(name, value)| (name.into(), value.to_vec().into())).collect()
     };
@@ -72,7 +66,7 @@ fn no_filter_makes_a_text_of_a_missing_key() {
 fn errors_name_the_line_and_the_cause() {
     for (template, cause) in [
         ("{{ keys['db/hots'] }}", "db/hots"),
-        ("{% if keys.gone %}{% endif %}", "undefined"),
+        ("{% if keys.gone %}{% endif %}", "keys.gone"),
         ("{{ keys.gone | tojson }}", "undefined"),
         ("{{ {'a': [keys.gone]} | tojson }}", "undefined"),
         ("{{ keys.gone | fromjson }}", "undefined"),
@@ -115,7 +109,7 @@ fn a_text_that_is_used_as_what_it_spells_asks_for_its_conversion() {
                    W is divisibleby 2; W is gt 16; W is eq 4; [W] | select('>', 16) | list; range(W); W | round; \
                    W | abs; [W] | sum; [W, '16'] | max; [W, 16] | min; [W, '16'] | sort; [1, 2][keys.zero]; \
                    [1, 2][:W]; under('limit/') | dictsort(by='value'); under('limit/') | items | sort(attribute='1'); \
-                   (W | trim) * 2; W * 2 if keys.off else 1";
+                   (W | trim) * 2; 1 if keys.off else W * 2";
     let lists = "L | join(' '); L | length; L | count; L | first; L | last; L | list; L | sort; L | reverse; L | unique; \
                  L | max; L | map('upper'); L | select; L | batch(2); [1] | chain(L); [1] | zip(L); L[0]; L[1:]; L * 2; \
                  L + L; L + ['a']; L == []; '10.0.0.2' in L; 'a' not in L; 'a' is in L; keys.json.on | default(1); \
@@ -146,20 +140,31 @@ fn a_text_that_is_used_as_what_it_spells_asks_for_its_conversion() {
 }
 
 #[test]
-fn a_text_that_spells_false_is_true_with_a_warning() {
-    for (expression, expected, conversion) in [
-        ("1 if keys.zero else 2", "1", "| int"),
-        ("not keys.zero", "false", "| int"),
-        ("keys.zero and 1", "1", "| int"),
-        ("1 if keys.zero or 0 else 2", "1", "| int"),
-        ("1 if keys.empty else 2", "1", "fromjson"),
-        ("1 if keys.off else 2", "1", "| bool"),
-        ("1 if keys.off | replace('false', 'No') else 2", "1", "| bool"),
+fn false_and_0_are_false_in_a_condition() {
+    for (template, expected) in [
+        ("{% if F %}on{% elif F %}maybe{% else %}off{% endif %}", "off"),
+        ("{{ 1 if F else 2 }} {{ not F }} {{ 1 if keys.workers else 2 }}", "2 true 1"),
+        ("{{ 1 if F and keys.workers else 2 }} {{ 1 if keys.workers and F else 2 }}", "2 2"),
+        ("{{ 1 if F or F or keys.workers else 2 }} {{ 1 if F or F else 2 }}", "1 2"),
+        ("{{ not (F or keys.workers) }} {{ 1 if ((F or 1) if true else 0) else 2 }}", "false 1"),
+        ("{% for n in [F, '7'] if n %}{{ n }}{% endfor %}", "7"),
+        ("{{ [F, '7'] | select | join }} {{ [F, '7'] | reject | length }}", "7 1"),
+        ("{{ {'a': F, 'b': 'true'} | items | selectattr('1') | map('first') | join }}", "b"),
+        ("{% macro m(a) %}{{ 1 if a else 2 }}{% endmacro %}{% block b %}{{ m(F) }}{% endblock %}", "2"),
+        ("{{ 1 if F != '' else 2 }} {{ (F or 'default') == F }}", "1 true"),
     ] {
-        let Rendered { text, warning } = render_and_warn(&format!("{{{{ {expression} }}}}")).unwrap();
-        let warning = warning.expect(expression);
-        assert!(text == expected && warning.starts_with("site.html:1: "), "{expression}: {text}, {warning}");
-        assert!(warning.contains(conversion), "{expression}: {warning}");
+        for value in ["keys.off", "(keys.off | upper)", "keys.zero", "(keys.zero ~ '.0')"] {
+            let template = template.replace('F', value);
+            assert_eq!(render(&template).as_deref(), Ok(expected), "{template}");
+        }
+    }
+}
+
+#[test]
+fn an_ambiguous_condition_asks_for_its_conversion() {
+    for (value, conversion) in [("'NO'", "| bool"), ("'off'", "| bool"), ("keys.empty", "fromjson")] {
+        let message = render(&format!("\n{{% if {value} %}}on{{% endif %}}")).unwrap_err();
+        assert!(message.starts_with("site.html:2: ") && message.contains(conversion), "{value}: {message}");
     }
 }
 
