@@ -139,8 +139,6 @@ fn a_slip_changes_nothing() {
         ("--exit-on-error", "del k # note\n", 1, "double quotes"),
         ("--exit-on-error", "set k {\n\"a\": 1,\n}\ndel note\n", 1, "CMD-008"),
         ("--exit-on-error", "set k '{\n\"a\": 1\n", 1, "CMD-008"),
-        ("--exit-on-false set k test if version 99", "", 1, "false"),
-        ("--exit-on-false set k test if lock job 1", "", 1, "false"),
         ("delrange k/", "", 0, "use k/*"),
     ] {
         let (output, found) = client(&server, words, input.as_bytes());
@@ -148,6 +146,59 @@ fn a_slip_changes_nothing() {
     }
     let all = client(&server, "list", b"");
     assert_eq!(all, ("job=live, k=live, note=live\n".to_owned(), 0));
+}
+
+#[test]
+fn a_failed_condition_has_status_1() {
+    let server = Server::start(&[]).unwrap();
+    client(&server, "set k live", b"");
+    for (words, status) in [
+        ("setnx k test", 1),
+        ("set k test nx", 1),
+        ("set k test nx get", 1),
+        ("set gone test xx get", 1),
+        ("set k test if version 99", 1),
+        ("set k test if revision 99", 1),
+        ("set k test if lock job 1", 1),
+        ("delif k revision 99", 1),
+        ("rename gone k", 1),
+        ("expire gone 5", 1),
+        ("set k test get if version 99", 2),
+        ("-- setnx k test", 0),
+        ("--exit-on-false -- setnx k test", 1),
+        ("exists gone", 0),
+        ("--exit-on-false exists gone", 1),
+        ("set k live xx", 0),
+        ("set k live xx get", 0),
+        ("set new 1 nx get", 0),
+    ] {
+        let (output, found) = client(&server, words, b"");
+        assert_eq!(found, status, "{words}: {output}");
+    }
+    assert_eq!(client(&server, "list", b"").0, "k=live, new=1\n");
+}
+
+#[test]
+fn a_script_has_status_0_only_if_all_of_it_succeeds() {
+    let server = Server::start(&[]).unwrap();
+    client(&server, "set k live", b"");
+    for (words, script, status) in [
+        ("--password wrong", "set k test\n", 1),
+        ("--password wrong", "ping\nexit\n", 1),
+        ("--password wrong", "auth vaylix vaylix\nget k\n", 0),
+        ("", "auth vaylix wrong\nping\n", 1),
+        ("", "incr k\nping\n", 1),
+        ("", "setnx k test\nincr runs\nexit\n", 1),
+        ("--exit-on-error", "setnx k test\nincr runs\n", 1),
+        ("", "txn\nif missing k\nset k test\ncommit\n", 1),
+        ("", "multi\nget k\nsetnx k test\nexec\n", 1),
+        ("", "multi\nset k test\n", 1),
+        ("", "multi\nsetnx k test\ndiscard\nmulti\nexists gone\nexec\nget gone\n", 0),
+    ] {
+        let (output, found) = client(&server, words, script.as_bytes());
+        assert_eq!(found, status, "{words} {script}: {output}");
+    }
+    assert_eq!(client(&server, "list", b"").0, "k=live, runs=1\n");
 }
 
 #[test]
@@ -162,7 +213,7 @@ fn any_rejected_line_aborts_the_transaction_of_a_script() {
     script.extend(b"multi now\nset new 1\nexec\n");
     script.extend(b"sett a 1\nmulti\n# a comment\nset next 1\nexec\n");
     let (output, status) = client(&server, "", &script);
-    assert_eq!((output.matches("SRV-100").count(), status), (6, 0), "{output}");
+    assert_eq!((output.matches("SRV-100").count(), status), (6, 1), "{output}");
     let exists = ["old", "new", "next"].map(|key| client(&server, &format!("exists {key}"), b"").0);
     assert_eq!(exists, ["true\n", "false\n", "true\n"]);
 }
