@@ -9,8 +9,9 @@ use vaylix_proto::Command as DataCommand;
 use vaylix_testkit::ctl::{admin_address, program};
 use vaylix_testkit::outcome::{Outcome, outcome};
 use vaylix_testkit::process::Process;
+use vaylix_testkit::wait::until;
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, skip, workspace};
+use vaylix_testkit::{Server, control, skip, workspace};
 
 use crate::support::at_terminal;
 
@@ -319,6 +320,56 @@ fn a_change_is_found_and_taken_back() {
     }
     desk.run("key rollback --prefix shop/ --to 2001-01-01 --yes").failed(1, "SRV-109");
     desk.run("key rollback --prefix shop/ --to 2999-01-01 --yes").failed(2, "in the future");
+}
+
+#[test]
+fn a_time_without_a_zone_selects_no_state() {
+    let desk = Desk::managed();
+    desk.run("key put shop/pool 1").ok();
+    for command in [
+        "key rollback --prefix shop/ --yes --to",
+        "key export --prefix shop/ --at",
+        "key list --prefix shop/ --at",
+    ] {
+        for time in ["2020-01-31T08:00", "2020-01-31"] {
+            desk.run(&format!("{command} {time}")).failed(2, "has no zone");
+        }
+    }
+    for command in ["key history --since", "audit list --since"] {
+        desk.run(&format!("{command} 2020-01-31T08:00")).failed(2, "has no zone");
+        assert!(desk.run(&format!("{command} 2020-01-31")).ok().contains("shop/pool"), "{command}");
+    }
+}
+
+#[test]
+fn listings_are_complete_without_a_limit() {
+    const KEY_COUNT: usize = 120;
+    let desk = Desk::managed();
+    for number in 0..KEY_COUNT {
+        control::call(&desk.server, "PUT", &format!("/v1/keys/shop%2Fhost-{number}"), r#"{"text": "up"}"#);
+    }
+
+    for command in
+        ["key list --prefix shop/", "key history --prefix shop/", "audit list", "audit list --local"]
+    {
+        let listing = desk.run(command).ok();
+        assert_eq!(listing.matches("shop/host-").count(), KEY_COUNT, "{command}");
+    }
+}
+
+#[test]
+fn a_shorter_history_asks_before_it_erases_changes() {
+    let desk = Desk::managed();
+    desk.run("key put shop/pool 1").ok();
+    desk.run("prefix set shop/ --history 90m").ok();
+
+    let shorten = "prefix set shop/ --history 1s";
+    let loss = "1 change will be permanently removed";
+    until("the change is older than a second", || {
+        desk.run(&format!("{shorten} --plan")).ok().contains(loss).then_some(())
+    });
+    desk.run(shorten).failed(2, loss);
+    assert!(desk.run("key history shop/pool").ok().contains("+ shop/pool"));
 }
 
 #[test]
