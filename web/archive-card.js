@@ -3,7 +3,7 @@
 import { post } from "./api.js";
 import { archiveState } from "./archive.js";
 import { fill, h, setText } from "./dom.js";
-import { fieldTime, moment, span, visible, zoneName } from "./format.js";
+import { fieldTime, moment, occursTwice, span, visible, zoneName } from "./format.js";
 import { unescapeKeys } from "./key-bytes.js";
 import { asFolder, invalid } from "./key-store.js";
 import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
@@ -64,8 +64,13 @@ function restoreFolder(status, chosenMs) {
       },
     ],
     act(typed) {
-      // A local time is ambiguous in the hour when daylight saving time ends.
-      const timeMs = typed.time === chosenText ? chosenMs : new Date(typed.time).getTime();
+      const isFromTimeline = typed.time === chosenText;
+      const timeMs = isFromTimeline ? chosenMs : new Date(typed.time).getTime();
+      if (!isFromTimeline && occursTwice(timeMs))
+        throw invalid(
+          "this time occurred twice, because the clocks were set back",
+          "Choose the time on the timeline instead.",
+        );
       if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("the time must be in the past");
       if (ranges.length > 0 && timeMs < ranges[0].from)
         throw invalid(`the earliest restorable time is ${moment(ranges[0].from)}`);

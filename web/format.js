@@ -83,7 +83,7 @@ const two = (number) => String(number).padStart(2, "0");
 
 /**
  * A moment in the browser's time zone, with the offset that applied then: 2026-01-31 23:59:59 -05:00.
- * Users copy it to `vaylix recover --at`, which would read a time without an offset as UTC.
+ * Users copy it to `vaylix recover --at`, which refuses a time without an offset.
  */
 export function moment(ms) {
   const value = Number(ms ?? 0);
@@ -93,6 +93,13 @@ export function moment(ms) {
 
 /** A moment as the value of a `datetime-local` field. */
 export const fieldTime = (ms) => `${day(ms)}T${clock(ms)}`;
+
+/** Whether the browser's clock shows this moment's time again, after it is set back for the winter. */
+export function occursTwice(ms) {
+  const minutesWest = (at) => new Date(at).getTimezoneOffset();
+  const setBackMs = (minutesWest(ms + UNITS.d) - minutesWest(ms)) * UNITS.m;
+  return setBackMs > 0 && fieldTime(ms + setBackMs) === fieldTime(ms);
+}
 
 function day(ms) {
   const date = new Date(Number(ms));

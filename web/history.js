@@ -3,7 +3,7 @@
 import { get, post, query } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { fill, h } from "./dom.js";
-import { moment, visible, zoneName } from "./format.js";
+import { moment, occursTwice, visible, zoneName } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { folderOf, invalid, loadPrefixes, nameIn } from "./key-store.js";
 import { menu } from "./menu.js";
@@ -51,10 +51,16 @@ export function rollBackToTime(prefix, done) {
         }),
       },
     ],
-    act: ({ time }) =>
-      new Date(time).getTime() > 0
-        ? new Date(time).getTime()
-        : Promise.reject(invalid("the time is before 1970")),
+    act({ time }) {
+      const ms = new Date(time).getTime();
+      if (!(ms > 0)) throw invalid("the time is before 1970");
+      if (occursTwice(ms))
+        throw invalid(
+          "this time occurred twice, because the clocks were set back",
+          "Roll back to a change in the history instead.",
+        );
+      return ms;
+    },
     done: (ms) => rollBack(prefix, { toTimeMs: String(ms) }, moment(ms), done),
   });
 }

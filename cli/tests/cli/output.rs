@@ -106,7 +106,7 @@ fn an_unknown_word_does_not_swallow_the_rest() {
              two\n{END}"
         ),
         "",
-        0,
+        1,
     );
 }
 
@@ -120,7 +120,7 @@ fn the_first_error_can_end_a_script() {
     }
     let failed = "ERROR [SRV-008] Authentication Failed: client authentication failed\n";
     check(&["--exit-on-error", "--user", "bob"], "ping\n", &format!("{STARTUP}{failed}"), "", 1);
-    check(&["--user", "bob"], "ping\n", &format!("{STARTUP}{failed}PONG\n{END}"), "", 0);
+    check(&["--user", "bob"], "ping\n", &format!("{STARTUP}{failed}PONG\n{END}"), "", 1);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn every_reply_can_be_a_document() {
         "{\"status\":\"error\",\"code\":\"CMD-002\",\"name\":\"Unknown Command\",\"message\":\"unknown command: bogus\"}\n",
     );
     let input = "get bin\nmulti\nlist\nget bin\nexec\nping QUEUED\nbogus\n";
-    check(&["--json-replies"], input, documents, &format!("{STARTUP}{END}"), 0);
+    check(&["--json-replies"], input, documents, &format!("{STARTUP}{END}"), 1);
     check(
         &["--json-replies", "--user", "bob"],
         "",
@@ -167,7 +167,7 @@ fn every_reply_can_be_a_document() {
         &format!(
             "{STARTUP}ERROR [SRV-008] Authentication Failed: client authentication failed{NO_PASSWORD}\n{END}"
         ),
-        0,
+        1,
     );
 }
 

@@ -48,6 +48,7 @@ fn the_archive_is_shown_and_restores_a_folder() {
     browser.await_text("#tile-drill", "Passed");
     browser.await_text("#tile-archive + dd", "Covers the last");
     a_folder_returns_to_a_time(&node);
+    a_time_that_occurred_twice_is_refused(&node);
     a_backup_shows_its_time_and_brings_users_back(&node);
     store.break_it();
     node.set("key", b"value");
@@ -137,5 +138,20 @@ fn a_shown_time_means_the_same_moment_on_the_command_line(node: &SingleNode) {
         let shown = browser.text(&time);
         assert_eq!(parse_time(&shown, now_ms()), Ok(created_ms), "{shown}");
         assert_eq!(shown, local);
+    }
+}
+
+/// In this zone, the clocks went back from 02:00 to 01:00 on 3 November 2024.
+fn a_time_that_occurred_twice_is_refused(node: &SingleNode) {
+    let browser = &node.browser;
+    browser.chromium("Emulation.setTimezoneOverride", &json!({ "timezoneId": "America/St_Johns" }));
+
+    for (time, problem) in [("01:30:00", "occurred twice"), ("02:00:00", "earliest restorable time")] {
+        browser.click("#archive-restore");
+        browser.type_into("#archive-prefix", "shop");
+        browser.script(&format!("document.querySelector('#archive-time').value = '2024-11-03T{time}'"), &[]);
+        browser.click(SUBMIT);
+        browser.await_text("dialog .problem-title", problem);
+        browser.click("dialog .icon-button");
     }
 }
