@@ -205,7 +205,8 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
             {
                 found.warnings.extend(flagd::merge_rules(&earlier.value, &mut later.entry.value));
             }
-            found.warnings.extend(overlay::lay_over(&mut input.entries, layer, prefix, reading));
+            let warnings = overlay::lay_over(&mut input.entries, layer, prefix, reading);
+            found.warnings.extend(warnings.map_err(|problem| Error::Usage(in_file(problem)))?);
         }
         input.formats.push(reading.format.or(Format::of_name(path)));
         input.warnings.extend(found.warnings.into_iter().map(in_file));

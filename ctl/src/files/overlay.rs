@@ -16,12 +16,13 @@ pub(super) struct Definition {
 }
 
 /// Adds the keys of a layer. Returns warnings of those that now have both a value and keys below them.
+/// Fails where a null would leave the keys that it seems to remove.
 pub(super) fn lay_over(
     entries: &mut BTreeMap<String, Entry>,
     mut layer: Layer,
     prefix: &str,
     reading: &Reading,
-) -> Vec<String> {
+) -> Result<Vec<String>, String> {
     let mut warnings = other_spellings(entries, &layer, &reading.separator);
     let items = items_of_replaced_lists(entries, &layer);
     if reading.replace_subtrees || !reading.profile.is_empty() {
@@ -48,11 +49,17 @@ pub(super) fn lay_over(
             layer.remove(&key);
             entries.remove(&key);
         }
+    } else if let Some(conflict) = conflicts.iter().find(|conflict| conflict.is_null_above(&layer)) {
+        return Err(format!(
+            "{} is null, which does not remove the earlier {}; add --replace-subtrees to remove it, or delete \
+             the null to keep it",
+            conflict.later, conflict.earlier[0]
+        ));
     } else {
         warnings.extend(conflicts.iter().map(Conflict::warning));
     }
     entries.extend(layer.into_iter().map(|(key, definition)| (key, definition.entry)));
-    warnings
+    Ok(warnings)
 }
 
 /// The name of the list that a key of `.properties` belongs to: `hosts` for `hosts[0].port`.
@@ -91,6 +98,10 @@ struct Conflict {
 }
 
 impl Conflict {
+    fn is_null_above(&self, layer: &Layer) -> bool {
+        self.later.len() < self.earlier[0].len() && layer[&self.later].is_null
+    }
+
     fn warning(&self) -> String {
         let more = match self.earlier.len() {
             1 => String::new(),

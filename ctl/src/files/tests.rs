@@ -352,7 +352,6 @@ fn a_later_file_replaces_a_subtree_on_request_and_otherwise_gets_a_warning() {
     for (base, later, replaced, kept, is_warned) in [
         ("a: {b: 1}", "a: {c: 2}", "a/b a/c", "a/b a/c", false),
         ("a: {b: 1, c: {d: 1}}\nab: 1", "a: false", "a ab", "a a/b a/c/d ab", true),
-        ("a: {b: 1}\nz: 1", "a: null", "z", "a a/b z", true),
         ("a: 1", "a: null\nz: null", "z", "a z", false),
         ("a: {}", "a: {b: {c: 1}, d: 1}", "a/b/c a/d", "a a/b/c a/d", true),
         ("a: {b: 1}", "a: {}", "a/b", "a a/b", true),
@@ -367,6 +366,15 @@ fn a_later_file_replaces_a_subtree_on_request_and_otherwise_gets_a_warning() {
         assert_eq!(outcome(&["--replace-subtrees"]), (replaced.to_owned(), 0), "{base} and {later}");
         assert_eq!(outcome(&[]), (kept.to_owned(), usize::from(is_warned)), "{base} and {later}");
     }
+}
+
+#[test]
+fn a_later_null_removes_a_subtree_on_request_and_is_otherwise_refused() {
+    let content = "db: {host: old}\nport: 1\n---\ndb: null\n";
+    assert_eq!(keys_of("a.yaml --document 1,2 --replace-subtrees", content).as_deref(), Ok("port=1"));
+
+    let refusal = keys_of("a.yaml --document 1,2", content).unwrap_err();
+    assert!(refusal.contains("db is null, which does not remove the earlier db/host"), "{refusal}");
 }
 
 #[test]

@@ -114,6 +114,17 @@ def save(store: Store, file: str) -> None:
     output(*store.etcdctl(ROOT if store.logins else None, node=0), "snapshot", "save", file)
 
 
+def refuse_corruption(source: Store, target: Store) -> None:
+    client = source.clients[0]
+    alarm = {"memberID": 1, "alarm": pb.CORRUPT}
+    client.call("Alarm", pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, **alarm))
+    save(source, "corrupt.db")
+    for kind, argument in ("member", source.urls[0]), ("snapshot", "--snapshot=corrupt.db"):
+        status, _, said = attempt(*importing(argument, target))
+        check(status == 1 and "CORRUPT alarm" in said, f"a {kind} with the CORRUPT alarm is refused", said)
+    client.call("Alarm", pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, **alarm))
+
+
 def arrive_by_snapshot(source: Store, target: Store) -> None:
     fill(source)
     expected, leases, revision = keys_of(source, ""), leases_of(source, ""), source.clients[0].revision()
@@ -242,6 +253,7 @@ def scenario(options: Options) -> None:
     move_keys(start_etcd(options.reference), start_store(options, logins=True))
     etcd = start_etcd(options.reference)
     vaylix = start_store(options, logins=True)
+    refuse_corruption(etcd, vaylix)
     arrive_by_snapshot(etcd, vaylix)
     leave_by_snapshot(vaylix, etcd)
 

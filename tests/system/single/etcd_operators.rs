@@ -246,8 +246,10 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
     let owner = target.app("worker", "job/");
     target.app("other", "other/");
     target.ctl("prefix set plain/ --history on").ok();
-    let import =
-        |owner| target.ctl(&format!("--yes import etcd http://{} --lease-owner {owner}", source.address));
+    let snapshot = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&snapshot, file_of(&old.all(SNAPSHOT, SnapshotRequest {}).await.unwrap())).unwrap();
+    let path = snapshot.path().display();
+    let import = |owner| target.ctl(&format!("--yes import etcd --snapshot {path} --lease-owner {owner}"));
     import("other").failed(1, "other may not write job/9");
     assert_eq!(target.admin().await.range(everything()).await.count, 0);
     import("worker").ok();
@@ -346,11 +348,11 @@ async fn the_audit_log_finds_a_prefix_and_has_refusals_of_a_quota_but_no_evaluat
 }
 
 #[tokio::test]
-async fn the_import_of_a_running_vaylix_warns_of_lost_expiries() {
+async fn the_import_of_a_running_vaylix_is_refused() {
     let source = Node::start(&["--disable-auth"]);
     source.client("").await.put("a", "1", 0).await;
-    let line = format!("--yes import etcd http://{} --plan", source.address);
-    Node::start(&[]).ctl(&line).failed(0, "the imported keys would never expire");
+    let line = format!("--yes import etcd http://{}", source.address);
+    Node::start(&[]).ctl(&line).failed(1, "the imported keys would never expire");
 }
 
 #[tokio::test]

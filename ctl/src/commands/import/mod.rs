@@ -68,11 +68,11 @@ pub(super) async fn run(mut session: Session, import: &EtcdImport) -> Result<(),
     let (mut report, leased, running) = match (etcd, &import.snapshot) {
         (Some(mut etcd), _) => {
             if etcd.is_vaylix().await {
-                print_status(
-                    "warning: the source is Vaylix, and the etcd API does not expose key TTLs, so the \
-                     imported keys would never expire; import a snapshot with --snapshot, or restore \
-                     a backup instead",
-                )?;
+                return Err(Error::Local(
+                    "the source is Vaylix, and the etcd API does not expose key TTLs, so the imported keys \
+                     would never expire; import a snapshot with --snapshot, or restore a backup instead"
+                        .to_owned(),
+                ));
             }
             let (mut report, leased, extent) =
                 source::read(&mut etcd, &import.prefix, limits, &mut backup).await?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use vaylix_etcd_snapshot::Snapshot;
 
 use super::document::Document;
-use super::source::{Leased, Limits, Report, Sorter, distinct, no_such_prefix, warn_of_corruption};
+use super::source::{Leased, Limits, Report, Sorter, corrupt_source, distinct, no_such_prefix};
 use crate::error::{Error, file_error};
 use crate::output::Progress;
 use crate::render::time;
@@ -35,6 +35,9 @@ pub(super) fn read(
             path.display()
         )));
     }
+    if snapshot.is_corrupt() {
+        return Err(corrupt_source());
+    }
     let mut total = 0;
     for prefix in distinct(prefixes) {
         match snapshot.count(prefix) {
@@ -44,9 +47,6 @@ pub(super) fn read(
     }
     let mut progress = Progress::new("reading the snapshot".to_owned(), total);
     let mut sorter = Sorter::new(limits, backup);
-    if snapshot.is_corrupt() {
-        warn_of_corruption()?;
-    }
     let now_ms = time::now_ms();
     let stand_ins = snapshot.leases().iter().filter(|lease| STAND_IN_IDS.contains(&lease.id));
     let deadlines: BTreeMap<_, _> = stand_ins

@@ -15,7 +15,7 @@ use vaylix_etcd_proto::mvccpb::KeyValue;
 use super::document::Document;
 use super::etcd::Etcd;
 use crate::error::Error;
-use crate::output::{Progress, print_status};
+use crate::output::Progress;
 use crate::render::{bytes, escaped};
 
 /// Keys of one page. With values of 1.5 MiB it stays below the 2 GiB of a message.
@@ -115,7 +115,7 @@ pub(super) async fn read(
     if let Ok(listed) = etcd.call(AlarmRequest::default()).await
         && listed.alarms.iter().any(|member| member.alarm() == AlarmType::Corrupt)
     {
-        warn_of_corruption()?;
+        return Err(corrupt_source());
     }
     let ranges = ranges(prefixes);
     let mut revision = 0;
@@ -167,10 +167,11 @@ pub(super) async fn read(
     Ok((report, leased, Extent { ranges, revision, count: total, keys_by_lease, deadlines }))
 }
 
-pub(super) fn warn_of_corruption() -> io::Result<()> {
-    print_status(
-        "warning: etcd has raised the CORRUPT alarm, so its members have diverged; import from \
-                  a healthy member",
+pub(super) fn corrupt_source() -> Error {
+    Error::Local(
+        "etcd has raised the CORRUPT alarm, so its members have diverged; remove the corrupt member, run \
+         `etcdctl alarm disarm`, and import from a healthy member or from a new snapshot of it"
+            .to_owned(),
     )
 }
 
