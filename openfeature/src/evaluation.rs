@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use vaylix_access::Work;
 use vaylix_access::errors::invalid;
 use vaylix_access::flags::Evaluator;
-use vaylix_flags::{Context, Evaluation};
+use vaylix_flags::{Context, Evaluation, Reason};
 use vaylix_proto::ErrorReply;
 
 use self::messages::{Event, Question, Resolution, Typed};
@@ -179,5 +179,8 @@ fn resolution(
     mut metadata: Map<String, Value>,
 ) -> Resolution<'_> {
     metadata.extend(found.metadata.clone());
-    Resolution { value, reason: found.reason.name(), variant: found.variant.map(|(name, _)| name), metadata }
+    // Providers cache a static result until an event names its flag. A provider that is disconnected misses the event,
+    // and no node can name every flag that was deleted meanwhile.
+    let reason = if found.reason == Reason::Static { Reason::Default } else { found.reason };
+    Resolution { value, reason: reason.name(), variant: found.variant.map(|(name, _)| name), metadata }
 }

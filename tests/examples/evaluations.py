@@ -136,7 +136,7 @@ def unusual_flags(providers: Providers) -> None:
         answers = {one.name: one.ask(flag) for one in providers.examples}
         check(not any(one.value for one in answers.values()), f"the flag {flag} gives the default", answers)
     providers.cluster.ctl("key", "delete", f"{PREFIX}metadata", "--yes")
-    claim = "a deleted flag leaves each provider's cache"
+    claim = "no provider keeps a deleted flag"
     all_reach(providers.examples, lambda one: one.ask("metadata") == (False, "ERROR"), claim)
 
 

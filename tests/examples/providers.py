@@ -28,7 +28,6 @@ COMMANDS = {
     "node-ofrep": node("ofrep"),
 }
 PAGES = {"browser-flagd": "flagd.html", "browser-ofrep": "ofrep.html"}
-# The resolver `rpc` caches a flag that is switched on or off, but not one that is paused.
 SWITCH, PAUSED = "banner", "search"
 USER = "user-2"
 # The input of so many questions fits into a pipe.

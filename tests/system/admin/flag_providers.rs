@@ -84,14 +84,15 @@ fn each_method_gives_its_type_or_the_code_that_providers_understand() {
     );
     assert_eq!(
         all["flags"]["ratio"],
-        json!({ "doubleValue": 0.5, "variant": "v", "reason": "STATIC", "metadata": {} })
+        json!({ "doubleValue": 0.5, "variant": "v", "reason": "DEFAULT", "metadata": {} })
     );
 
     // Go's provider: the flag `text`, whose empty value is in the answer all the same.
+    // The provider would cache the reason STATIC, and keep a flag that is deleted while it is disconnected.
     let headers = [("content-type", "application/proto"), ("x-api-key", &token)];
     let path = "/flagd.evaluation.v2.Service/ResolveString";
     let answer = http::request(address, "POST", path, &headers, b"\x0a\x04text").unwrap();
-    assert!(answer.body.starts_with(b"\x0a\x00\x12\x06STATIC\x1a\x01v"), "{:?}", answer.body);
+    assert!(answer.body.starts_with(b"\x0a\x00\x12\x07DEFAULT\x1a\x01v"), "{:?}", answer.body);
     assert_eq!(["/healthz", "/readyz"].map(|path| http::get(address, path).unwrap().status), [200, 200]);
 }
 
@@ -125,7 +126,7 @@ fn events_name_each_changed_flag_and_end_with_the_token() {
     let mut events = open_events(address, &token);
     assert_eq!(next_message(&mut events).1["type"], "provider_ready");
     let mut changes = || next_message(&mut events).1["data"]["flags"].take();
-    // A provider keeps its cache when it opens the stream again.
+    // A provider that opens the stream again may have missed any change.
     assert_eq!(changes(), json!({ "new/checkout": { "type": "update" } }));
     change(&server, "PUT", "/v1/keys/f/b", json!({ "text": FLAG }));
     assert_eq!(changes(), json!({ "b": { "type": "write" } }));
