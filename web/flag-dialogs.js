@@ -87,7 +87,7 @@ function enable({ flag, changed }) {
   });
 }
 
-/** Asks what the switch of a flag means now. Off is always a pause, which no apply of a file ends. */
+/** Asks what the switch of a flag means now. Off is always a pause, which only a resume ends. */
 export function flip(target) {
   const { flag } = target;
   const name = visible(flag.name);
@@ -103,8 +103,14 @@ export function flip(target) {
     return ask("resume", state, {
       intro: "The flag will return to its disabled state, so applications will use their own default value.",
     });
-  if (state === "on" && isSwitch(flag) && !isTargeted(flag) && fallback(flag) !== variant)
-    return ask("switch", state, { intro: all, fields: () => ({ variant }) });
+  if (state === "on" && isSwitch(flag) && !isTargeted(flag) && fallback(flag) !== variant) {
+    if (!flag.pausedVariant) return ask("switch", state, { intro: all, fields: () => ({ variant }) });
+    return ask("resume", state, {
+      title: `Resume ${name}?`,
+      label: "Resume",
+      intro: "The flag was off before its pause, so it stays off. You can then turn it on.",
+    });
+  }
   if (state === "on" && !flag.pausedVariant && !isSwitch(flag)) return focusCancel(serveOne(target));
   if (state === "on") {
     const intro = flag.hasRulesWhenResumed

@@ -238,7 +238,7 @@ export function flagPage(root, set, name) {
     const mayChange = mayWrite && !flag.problem;
     const entries = () => [
       mayChange && ["Edit description", () => describe(target)],
-      mayChange && ["Serve one variant to all users", () => serveOne(target)],
+      mayChange && !flag.pausedVariant && ["Serve one variant to all users", () => serveOne(target)],
       ["Open as JSON", hash({ prefix: set.prefix, key })],
       mayWrite && ["Delete", () => deleteFlag(target)],
     ];

@@ -64,8 +64,8 @@ impl Access {
         audit: audit::Log,
     ) -> Result<Arc<Self>, OpenError> {
         let gateway = Gateway::open(node, &settings, audit).await?;
-        let backups = Backups::open(gateway.clone(), settings.backups);
         let flags = Flags::new(gateway.clone());
+        let backups = Backups::open(gateway.clone(), flags.clone(), settings.backups);
         let maintenance = Maintenance::new(gateway.clone());
         let reports = Reports::new(gateway.clone(), backups.clone(), maintenance.clone());
         let users = Users::new(gateway.clone());

@@ -4,6 +4,7 @@
 //! that stops does not wait for a large backup. Only a few entries of a file are in memory at a time, however large it
 //! is; those of a restore are staged in the node until it has all of them.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -28,6 +29,7 @@ use crate::core::limits::memory;
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::request::caller::ErrorDetail;
 use crate::core::{Attempt, Authority, CallError, Draft, Policy, errors, leases};
+use crate::flags::pauses;
 
 /// Selects the concurrency limit and the throttling of work on a backup file.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -176,10 +178,15 @@ impl Backups {
             return Ok(Reply::Count(count));
         }
         self.raise_revision(&mut authorized, &checked.summary).await?;
-        let mut restore = self.gateway.node.begin_restore(checked.summary.entry_count).await;
+        // The paused flags count, so that each gets a creation revision of its own.
+        let root = self.gateway.root().await?;
+        let now_ms = self.gateway.now_ms();
+        let paused = self.gateway.long_reads.run(move || pauses::paused_keys(&root, now_ms)).await?;
+        let entry_count = checked.summary.entry_count + paused.len() as u64;
+        let mut restore = self.gateway.node.begin_restore(entry_count).await;
         restore.set_leases(leases.clone());
         let restored = match self.stage_entries(&mut restore, path, backup).await {
-            Ok(()) => self.commit_restore(&restore, &mut authorized, check_owners).await,
+            Ok(rules) => self.commit_restore(&mut restore, rules, &mut authorized, check_owners).await,
             Err(refusal) => Err(refusal),
         };
         if restored.is_err()
@@ -191,12 +198,15 @@ impl Backups {
     }
 
     /// Stages the entries of the document in the node, and verifies that they are those that were checked.
+    /// Returns the entries with the shared rules of flag sets.
     async fn stage_entries(
         &self,
         restore: &mut RestoreSession,
         path: &Text,
         backup: CheckedBackup,
-    ) -> Result<(), ErrorReply> {
+    ) -> Result<Vec<RestoreEntry<'static>>, ErrorReply> {
+        let prefixes = self.gateway.managed_prefixes()?;
+        let mut rules = BTreeMap::new();
         let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
         let part_bytes_max = Arc::new(AtomicUsize::new(restore.part_bytes_max()));
         let mut chunker =
@@ -207,6 +217,9 @@ impl Backups {
         });
         let feed = async {
             while let Some(part) = received.recv().await {
+                for entry in part.iter().filter(|entry| pauses::is_shared_rules(&prefixes, &entry.key)) {
+                    rules.insert(entry.key.clone(), entry.clone());
+                }
                 if let Err(error) = restore.add(part).await {
                     // The log accepts no more entries, so reading the file ends too.
                     received.close();
@@ -218,19 +231,31 @@ impl Backups {
         };
         let (read, fed) = tokio::join!(read, feed);
         fed.map_err(proposal_error)?;
-        Ok(read?)
+        read?;
+        Ok(rules.into_values().collect())
     }
 
+    /// Adds the flags that are paused by now, and replaces all keys.
     async fn commit_restore(
         &self,
-        restore: &RestoreSession,
+        restore: &mut RestoreSession,
+        restored_rules: Vec<RestoreEntry<'static>>,
         authorized: &mut AuthorizedCommand,
         check: impl Fn(&Policy) -> Result<(), ErrorReply> + Sync,
     ) -> Result<Reply, ErrorReply> {
+        let kept = self.flags.kept_by_restore(restored_rules).await?;
+        // One flag can be as large as a part.
+        for entry in &kept.entries {
+            restore.add(vec![entry.clone()]).await.map_err(proposal_error)?;
+        }
+        restore.flush().await.map_err(proposal_error)?;
+
+        let restore = &*restore;
         let draft = |attempt: Attempt| {
             std::future::ready(check(&attempt.policy).map(|()| ((), Some(Draft::Restore(restore)))))
         };
-        Ok(self.gateway.write(Authority::Command(authorized), None, draft).await?.1.reply)
+        let ((), committed) = self.gateway.write(Authority::Command(authorized), None, draft).await?;
+        Ok(kept.left_out_of(committed.reply))
     }
 
     /// Opens a backup and checks all of it.

@@ -27,6 +27,7 @@ use crate::core::limits::memory;
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::request::caller::read_across_elections;
 use crate::core::{Authority, ConcurrencyLimit, Gateway, errors};
+use crate::flags::{Flags, pauses};
 use crate::users::backup::access_of;
 
 /// Logical backups that one user writes or reads at once. Each takes memory in proportion to a frame.
@@ -71,6 +72,7 @@ impl Scope {
 #[derive(Clone)]
 pub struct Backups {
     gateway: Gateway,
+    flags: Flags,
     dir: BackupDir,
     /// The time of the newest known backup, in unix milliseconds; 0 if there is none.
     pub(crate) last_backup_ms: Arc<AtomicU64>,
@@ -81,11 +83,18 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub(crate) fn open(gateway: Gateway, dir: BackupDir) -> Self {
+    pub(crate) fn open(gateway: Gateway, flags: Flags, dir: BackupDir) -> Self {
         let documents = ConcurrencyLimit::shared(DOCUMENTS_AT_ONCE_MAX, 1);
         let files = ConcurrencyLimit::shared(BACKUP_FILES_AT_ONCE_MAX, 1);
-        let backups =
-            Self { gateway, dir, last_backup_ms: Arc::default(), documents, files, progress: Arc::default() };
+        let backups = Self {
+            gateway,
+            flags,
+            dir,
+            last_backup_ms: Arc::default(),
+            documents,
+            files,
+            progress: Arc::default(),
+        };
         backups.find_last_backup();
         backups
     }
@@ -154,7 +163,7 @@ impl Backups {
         Ok(Reply::Count(live_count))
     }
 
-    /// RESTORE: the document's entries replace all keys, as one change.
+    /// RESTORE: the document's entries replace all keys except paused flags, as one change.
     pub(crate) async fn restore_inline(
         &self,
         mut authorized: AuthorizedCommand,
@@ -163,8 +172,18 @@ impl Backups {
         memory::check_restore(&self.gateway, document.len() as u64).await?;
         let document = self.parse_for_restore(document).await?;
         self.raise_revision(&mut authorized, document.summary()).await?;
-        let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.gateway.now_ms())));
-        Ok(self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
+
+        let prefixes = self.gateway.managed_prefixes()?;
+        let rules = document.entries().iter().filter(|entry| pauses::is_shared_rules(&prefixes, &entry.key));
+        let kept = self.flags.kept_by_restore(rules.cloned().collect()).await?;
+        let payload = |_: &_| {
+            let mut entries = document.clone().into_entries(self.gateway.now_ms());
+            entries.extend_from_slice(&kept.entries);
+            Ok(Payload::Restore(entries))
+        };
+        let committed =
+            self.gateway.write_payload(Authority::Command(&mut authorized), None, payload).await?;
+        Ok(kept.left_out_of(committed.reply))
     }
 
     /// Ensures that the next restore continues above the revision of its backup. A restore skips revisions by

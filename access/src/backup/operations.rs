@@ -248,12 +248,10 @@ impl Backups {
         let forecast = self.survey(path, &backup, &quotas, mode).await?;
         // The prefixes come before the keys, so that no secret is shown in between.
         let saved = summary.prefixes.as_deref();
-        let mut prefixes = match saved.zip(conflicts) {
+        let prefixes = match saved.zip(conflicts) {
             Some((saved, conflicts)) => restore_prefixes(caller, saved, quotas, conflicts, is_check).await?,
             None => plan_without_prefixes(saved, &self.gateway.managed_prefixes()?),
         };
-        // First, because a response has room for only some of the warnings.
-        prefixes.warnings.splice(..0, forecast.as_ref().and_then(|forecast| forecast.pause_warning.clone()));
         let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
         let dry_run_count = forecast.as_ref().map(|forecast| forecast.live_count);
         let reply = match self.restore_checked(authorized, path, backup, dry_run_count).await {

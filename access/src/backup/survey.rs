@@ -3,9 +3,12 @@
 //! The answers depend on the present state, so the check of the file cannot provide them. They share one reading of
 //! the file, which is left out if none of them needs it.
 
+use std::collections::BTreeSet;
+
 use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck, Pass};
 use vaylix_engine::dump::is_live;
 use vaylix_engine::dump::prefixes::Quota;
+use vaylix_engine::key::Key;
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, Text};
@@ -13,9 +16,9 @@ use vaylix_proto::{ErrorReply, Text};
 use super::Backups;
 use super::files::FileWork;
 use super::operations::RestoreMode;
-use crate::configuration::pauses::EndingPauses;
 use crate::configuration::quotas::RestoredSizes;
 use crate::core::CallError;
+use crate::flags::pauses;
 
 /// What a dry run reports.
 pub(super) struct Forecast {
@@ -23,8 +26,6 @@ pub(super) struct Forecast {
     pub(super) live_count: u64,
     /// The present keys that the backup lacks, or has only as expired ones.
     pub(super) deleted_key_count: Option<u64>,
-    /// The warning that the restore ends the pauses of flags.
-    pub(super) pause_warning: Option<String>,
 }
 
 impl Backups {
@@ -76,20 +77,23 @@ struct Tally<'a> {
     live_count: u64,
     /// The present keys that no entry has replaced so far; none if they are not counted.
     deleted_key_count: Option<u64>,
-    pauses: EndingPauses,
+    /// The paused flags, which a restore keeps.
+    paused: BTreeSet<Key>,
 }
 
 impl<'a> Tally<'a> {
     fn new(root: &'a StateView, now_ms: u64, mode: RestoreMode) -> Self {
-        let count_present = || root.iter().filter(|entry| entry.is_live(now_ms)).count() as u64;
+        let paused = pauses::paused_keys(root, now_ms);
+        let replaced =
+            root.iter().filter(|entry| entry.is_live(now_ms) && !paused.contains(entry.key_bytes()));
+        let count_present = || replaced.count() as u64;
         let deleted_key_count = (mode == RestoreMode::CheckAndCount).then(count_present);
-        Self { root, now_ms, live_count: 0, deleted_key_count, pauses: EndingPauses::of(root, now_ms) }
+        Self { root, now_ms, live_count: 0, deleted_key_count, paused }
     }
 
     fn needs_entries(&self, backup: &CheckedBackup) -> bool {
         !backup.checked().live_count_holds_ms.contains(&self.now_ms)
             || self.deleted_key_count.is_some_and(|count| count > 0)
-            || !self.pauses.is_empty()
     }
 
     fn add(&mut self, entry: &RestoreEntry<'_>) {
@@ -97,15 +101,16 @@ impl<'a> Tally<'a> {
             return;
         }
         self.live_count += 1;
-        self.pauses.restore(&entry.key, &entry.value);
-        if let Some(count @ 1..) = &mut self.deleted_key_count {
+        if let Some(count @ 1..) = &mut self.deleted_key_count
+            && !self.paused.contains(&entry.key)
+        {
             *count -= u64::from(self.root.get(&entry.key, self.now_ms).is_some());
         }
     }
 
     fn finish(self) -> Forecast {
-        let Self { live_count, deleted_key_count, pauses, .. } = self;
-        Forecast { live_count, deleted_key_count, pause_warning: pauses.warning() }
+        let Self { live_count, deleted_key_count, .. } = self;
+        Forecast { live_count, deleted_key_count }
     }
 }
 

@@ -25,7 +25,7 @@ impl Configuration {
             let mut context = caller.authorize_read(&operation, request.keys()).await?;
             let planning = Planning::new(&self.gateway, Arc::clone(&request));
             let Self { gateway, flags } = self.clone();
-            let listener = caller.client.listener();
+            let requester = caller.client.requester();
             let read = move |root: &StateView, identity: &Identity, now_ms| {
                 let plan = planning.plan(root, identity, now_ms)?;
                 // Reports now the values that `apply` would refuse.
@@ -33,7 +33,7 @@ impl Configuration {
                     let effects = Effects::of(&op);
                     gateway.check_sizes(&effects)?;
                     validation::check_values(root.key_history().prefixes(), &effects)?;
-                    flags.check_sets(root, &op, listener, now_ms).map_err(|error| plan.explain(error))?;
+                    flags.check_sets(root, &op, requester, now_ms).map_err(|error| plan.explain(error))?;
                     root.check_quotas(&op, now_ms).map_err(errors::quota_exceeded)?;
                 }
                 Ok(plan)

@@ -3,7 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod history;
-pub(crate) mod pauses;
+mod pauses;
 mod placeholders;
 pub(crate) mod plan;
 pub(crate) mod prefixes;

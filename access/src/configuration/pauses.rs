@@ -1,13 +1,9 @@
 //! The rule for paused flags in plans: a plan changes the flag, and keeps an operator's pause.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
-use vaylix_engine::key::{Key, Shown};
 use vaylix_engine::state::StateView;
 use vaylix_flags::Flag;
 
-use super::name_some;
 use super::placeholders::{Meaning, Rule};
 
 /// What a plan does to a flag.
@@ -36,7 +32,7 @@ pub(super) fn outcome(name: &str, stored: Option<&[u8]>, wanted: Option<&[u8]>, 
     if old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| unmarked(old) == unmarked(new)) {
         return Outcome::Equal;
     }
-    match (old.filter(|old| operators_pause(old).is_some()), new) {
+    match (old.filter(|old| old.operators_pause().is_some()), new) {
         (Some(old), Some(new)) => keep_pause(&old, new),
         (Some(_), None) => Outcome::Skipped,
         (None, Some(new)) if from_file && new.paused_value().is_some() => mark(name, new),
@@ -52,7 +48,7 @@ pub(super) fn meaning(rule: &Rule<'_>, name: &str, stored: Option<&[u8]>, given:
         return literal;
     }
     let Some(mut old) = stored.and_then(|value| Flag::parse(name, value).ok()) else { return literal };
-    if operators_pause(&old).is_some() {
+    if old.operators_pause().is_some() {
         old.resume();
     }
     // A placeholder in the place of a number makes the flag invalid, but can still fit.
@@ -60,9 +56,9 @@ pub(super) fn meaning(rule: &Rule<'_>, name: &str, stored: Option<&[u8]>, given:
     rule.meaning(Some(unmarked(&old).as_bytes()), &new)
 }
 
-/// The value that all users get because an operator has paused the flag.
-fn operators_pause(flag: &Flag) -> Option<Value> {
-    if flag.is_paused_by_file() { None } else { flag.paused_value() }
+/// Whether `value` is a flag that an operator has paused.
+pub(super) fn is_operators(name: &str, value: &[u8]) -> bool {
+    Flag::parse(name, value).is_ok_and(|flag| flag.operators_pause().is_some())
 }
 
 fn unmarked(flag: &Flag) -> String {
@@ -105,42 +101,6 @@ pub(super) fn flag_name<'k>(root: &StateView, key: &'k [u8]) -> Option<&'k str> 
 /// The value that the flag in `value` serves while it is paused.
 pub(super) fn paused_value(name: &str, value: &[u8]) -> Option<Value> {
     Flag::parse(name, value).ok()?.paused_value()
-}
-
-/// The pauses that a restore would end: at first all, less those that its backup has too.
-pub(crate) struct EndingPauses(BTreeMap<Key, Value>);
-
-impl EndingPauses {
-    /// Reads every flag, so it belongs on a blocking thread.
-    pub(crate) fn of(root: &StateView, now_ms: u64) -> Self {
-        let sets = root.key_history().prefixes().iter().filter(|managed| managed.rules.flags.is_some());
-        let entries =
-            sets.flat_map(|set| root.under(&set.prefix, None)).filter(|entry| entry.is_live(now_ms));
-        let pauses = entries.filter_map(|entry| {
-            let served = paused_value(flag_name(root, entry.key_bytes())?, entry.value())?;
-            Some((Key::from(entry.key_bytes()), served))
-        });
-        Self(pauses.collect())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Takes an entry of the backup into account.
-    pub(crate) fn restore(&mut self, key: &[u8], value: &[u8]) {
-        if self.0.get(key).is_some_and(|served| paused_value("flag", value).as_ref() == Some(served)) {
-            self.0.remove(key);
-        }
-    }
-
-    pub(crate) fn warning(&self) -> Option<String> {
-        if self.is_empty() {
-            return None;
-        }
-        let keys = name_some(self.0.keys().map(|key| format!("{:?}", Shown(key))));
-        Some(format!("the restore ends the pause of {keys}: pause the flags again afterwards"))
-    }
 }
 
 #[cfg(test)]

@@ -312,12 +312,7 @@ impl<'a> Planner<'a> {
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
-        // A plain undo changes a pause only if its revision has made that pause.
-        let flags = if request.is_plain_undo() {
-            BTreeMap::new()
-        } else {
-            self.keep_pauses(&mut wanted, request.is_from_file())
-        };
+        let flags = self.keep_pauses(&mut wanted, request);
         let mut warnings = wanted.warnings();
         let placeholder_refusal = wanted.placeholder_refusal(request.changes_secrets);
         // These stay among the changes of the refused plan, so that every client sees a difference.
@@ -778,11 +773,23 @@ impl<'a> Planner<'a> {
     }
 
     /// Skips the flags whose pause would end. Returns the values that other flags get instead of the wanted ones.
-    fn keep_pauses(&self, wanted: &mut Wanted<'a>, from_file: bool) -> BTreeMap<&'a [u8], Vec<u8>> {
+    fn keep_pauses(&self, wanted: &mut Wanted<'a>, request: &PlanRequest) -> BTreeMap<&'a [u8], Vec<u8>> {
+        let from_file = request.is_from_file();
         let mut values = BTreeMap::new();
-        wanted.keys.retain(|&(key, content)| {
+        wanted.keys.retain_mut(|(key, content)| {
+            let key = *key;
             let Some(name) = pauses::flag_name(self.root, key) else { return true };
-            let stored = self.present(key).map(|(value, _)| value);
+            let present = self.present(key);
+            let stored = present.map(|(value, _)| value);
+            let is_paused = stored.is_some_and(|value| pauses::is_operators(name, value));
+            // A plain undo restores exact values. It changes a pause only if its revision has made that pause.
+            if request.is_plain_undo() && (!is_paused || self.is_last_change(request, key)) {
+                return true;
+            }
+            // An expiry would end the pause.
+            if is_paused && let Some((_, deadline @ Some(_))) = content {
+                *deadline = present.and_then(|(_, deadline)| deadline);
+            }
             match pauses::outcome(name, stored, content.map(|(value, _)| value), from_file) {
                 Outcome::AsWanted => {}
                 Outcome::Equal => values.extend(stored.map(|stored| (key, stored.to_vec()))),
@@ -810,6 +817,12 @@ impl<'a> Planner<'a> {
             !wanted.skipped_flags.contains(key) && values.get(key).map(Vec::as_slice) != stored
         });
         values
+    }
+
+    /// Whether the request undoes the revision that has last written a key.
+    fn is_last_change(&self, request: &PlanRequest, key: &[u8]) -> bool {
+        let PlanSource::Undo { revision, .. } = request.source else { return false };
+        self.root.get(key, self.now_ms).is_some_and(|entry| self.root.record(entry).modified == revision)
     }
 
     /// The size of a change in the history.

@@ -30,6 +30,14 @@ pub(crate) trait Hooks: Send + Sync {
     ) -> BoxFuture<'a, Result<Option<Result<Accepted, Rejection>>, ErrorReply>>;
 }
 
+/// What a [`WriteRule`] knows about the origin of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    pub(crate) listener: Listener,
+    /// See [`Caller::allow_ending_pauses`](crate::Caller::allow_ending_pauses).
+    pub(crate) may_end_pauses: bool,
+}
+
 /// A feature's rule for the writes under managed prefixes. Only the leader applies it, before it proposes.
 pub(crate) trait WriteRule: Sync {
     /// Checks each value by itself. Returns whether the write also needs [`lock_and_check`](Self::lock_and_check).
@@ -40,7 +48,7 @@ pub(crate) trait WriteRule: Sync {
         &'a self,
         payload: &'a Payload,
         write: Option<WriteId>,
-        listener: Listener,
+        requester: Requester,
     ) -> BoxFuture<'a, Result<Vec<OwnedMutexGuard<()>>, ErrorReply>>;
 
     /// Whether the limits on memory must let this write pass.

@@ -102,7 +102,7 @@ impl<'s> Source<'s> {
 
     /// The keys of the set without the binary ones, the oldest first. In a full set, a new flag must not take the room
     /// of one that is in use.
-    fn entries(self) -> Vec<Stored<'s>> {
+    pub(super) fn entries(self) -> Vec<Stored<'s>> {
         let prefix = &*self.set.prefix;
         let mut entries = Vec::new();
         let mut from = Some(Vec::from(prefix));

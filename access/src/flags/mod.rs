@@ -1,6 +1,7 @@
 //! Feature flags: the keys of a managed prefix that is a flag set.
 //!
 //! - [`validation`] refuses, on the leader, a write that would store an invalid flag or take a flag away.
+//! - [`pauses`] keeps the pause of a flag through other writes and through restores.
 //! - [`compiled`] makes a set from the keys of a state, and [`sets`] keeps each set up to date.
 //! - [`stream`] gives one client each version of a set, and [`events`] only tells it of changes.
 //! - [`outage`] lets a node serve that has started without a leader.
@@ -14,6 +15,7 @@ mod compiled;
 mod cost;
 mod events;
 mod outage;
+pub(crate) mod pauses;
 mod sets;
 mod stream;
 pub(crate) mod validation;

@@ -1,4 +1,4 @@
-//! Refuses a write that would store an invalid flag, or take a flag away from applications.
+//! Refuses a write that would store an invalid flag, take a flag away from applications, or end a pause.
 //!
 //! Only the leader validates, before it proposes a write. A later release may accept other flags, so a node
 //! that validated while it applies an entry could diverge.
@@ -21,8 +21,8 @@ use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, WriteId};
 
 use super::compiled::{Compiled, Source};
-use super::{Flags, SetName, ways};
-use crate::core::hooks::WriteRule;
+use super::{Flags, SetName, pauses, ways};
+use crate::core::hooks::{Requester, WriteRule};
 use crate::core::write::effects::{Effect, Reach, Value};
 use crate::core::{Effects, Listener, errors};
 
@@ -72,16 +72,12 @@ impl WriteRule for Flags {
         &'a self,
         payload: &'a Payload,
         write: Option<WriteId>,
-        listener: Listener,
+        requester: Requester,
     ) -> BoxFuture<'a, Result<Vec<OwnedMutexGuard<()>>, ErrorReply>> {
         Box::pin(async move {
             let prefixes = self.gateway.managed_prefixes()?;
             let sets = payload.op().map(|op| changed_sets(&prefixes, &Effects::of(&op))).unwrap_or_default();
-            let mut locks = Vec::new();
-            // In the order of their names, so that two writes cannot wait for each other.
-            for set in &sets {
-                locks.push(self.slot(set).write_lock.clone().lock_owned().await);
-            }
+            let locks = self.lock(&sets).await;
             let now_ms = self.gateway.view(true).await?.now_ms;
             let root = self.gateway.root().await?;
             // A repeated write changes nothing, and gets its first answer.
@@ -91,7 +87,7 @@ impl WriteRule for Flags {
             let flags = self.clone();
             let payload = payload.clone();
             let check =
-                move || payload.op().map_or(Ok(()), |op| flags.check_sets(&root, &op, listener, now_ms));
+                move || payload.op().map_or(Ok(()), |op| flags.check_sets(&root, &op, requester, now_ms));
             self.gateway.long_reads.run(check).await??;
             Ok(locks)
         })
@@ -103,6 +99,15 @@ impl WriteRule for Flags {
 }
 
 impl Flags {
+    /// Keeps other writes out of these sets. The order of their names keeps two writes from waiting for each other.
+    pub(super) async fn lock(&self, sets: &BTreeSet<SetName>) -> Vec<OwnedMutexGuard<()>> {
+        let mut locks = Vec::new();
+        for set in sets {
+            locks.push(self.slot(set).write_lock.clone().lock_owned().await);
+        }
+        locks
+    }
+
     /// Whether a write only replaces one flag by one that is at most [`SWITCH_BYTES_MAX`] longer. The limits on
     /// memory let such a write pass.
     fn is_switch(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool {
@@ -115,13 +120,13 @@ impl Flags {
             && self.gateway.reader.record(key, self.gateway.now_ms()).is_some_and(is_as_long)
     }
 
-    /// Refuses (`SRV-110`) a write after which a served flag is left out. The control plane also refuses a
-    /// new flag that would be left out; other listeners accept a flag before its shared rule. Blocks.
+    /// Refuses (`SRV-110`) a write that ends a pause, or after which a served flag is left out. The control plane
+    /// also refuses a new flag that would be left out; other listeners accept a flag before its shared rule. Blocks.
     pub(crate) fn check_sets(
         &self,
         root: &StateView,
         op: &Op<'_>,
-        listener: Listener,
+        requester: Requester,
         now_ms: u64,
     ) -> Result<(), ErrorReply> {
         let prefixes = root.key_history().prefixes();
@@ -129,10 +134,17 @@ impl Flags {
         if changed.is_empty() {
             return Ok(());
         }
+        // The plan of an undo ends only a pause that its revision has made, and its guard notices a later one.
+        let is_undo = matches!(op, Op::Apply { guard: Guard::Keys { .. }, .. });
+        let keeps_pauses = !requester.may_end_pauses && !is_undo;
         for way in ways::of(op, prefixes, &changed)? {
             let next = root.after(&way, now_ms);
             for set in &changed {
-                self.check_set(set, [root, &next], &way, listener)?;
+                if keeps_pauses {
+                    let old = Source::new(set, root);
+                    pauses::check(old, Source { root: &next, ..old }, &Effects::of(&way), now_ms)?;
+                }
+                self.check_set(set, [root, &next], &way, requester.listener)?;
             }
         }
         Ok(())

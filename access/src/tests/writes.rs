@@ -1,5 +1,6 @@
 //! Every kind of write against every rule.
 
+mod pauses;
 mod repetition;
 
 use std::collections::BTreeSet;

@@ -9,7 +9,6 @@ use vaylix_admin_proto::v1::*;
 
 use super::access::unless_denied;
 use super::configuration::{Moment, prefixes};
-use super::feature_flags::pauses::{self, Write};
 use super::key_name::KeyName;
 use super::{Session, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
@@ -42,7 +41,6 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         }
         KeyVerb::Delete { key, escaped, expected_version, expected_revision, message, .. } => {
             let key = key.as_deref().unwrap_or_default();
-            pauses::warn(&mut session, &[Write::Delete { key }]).await?;
             let name = KeyName::of(key, *escaped)?;
             let done = format!("key {name} deleted");
             if let Some(revision) = expected_revision
@@ -67,7 +65,6 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         }
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {
-            pauses::warn(&mut session, &[Write::Delete { key }]).await?;
             let message =
                 SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds), ..Default::default() };
             session.change(message, &format!("key {key} expires in {seconds} s")).await
@@ -210,7 +207,6 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
     let KeyChange { key, expected_version, keep_ttl, .. } = change;
     let value = read_value(&change.value)?;
     let value = if change.trim { crate::files::trimmed(&value).to_vec() } else { value };
-    pauses::warn(&mut session, &[Write::Put { key, value: &value }]).await?;
     let (value, ttl_ms, keep_ttl) = (Some(value), change.ttl.map_or(0, millis), *keep_ttl);
     if let Some(revision) = change.expected_revision {
         let step =
@@ -300,7 +296,6 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
 
 async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why: &str) -> Result<(), Error> {
     super::key_name::warn_of_escapes(prefix)?;
-    pauses::warn(&mut session, &[Write::DeleteUnder { prefix }]).await?;
     let mut message = DeleteKeysRequest {
         prefix: prefix.to_owned(),
         validate_only: true,

@@ -10,7 +10,6 @@ use vaylix_proto::command::Condition;
 use vaylix_proto::text::{Joiner, TxnLine, parse_txn_line};
 use vaylix_proto::{Command, Compare, Operand, Relation, SetOptions, Text};
 
-use super::feature_flags::pauses::{self, Write};
 use super::keys::value_cell;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::Kind;
@@ -22,8 +21,6 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Error> {
     let request = read(file)?;
-    let writes: Vec<_> = request.then.iter().chain(&request.otherwise).flat_map(writes_of).collect();
-    pauses::warn(&mut session, &writes).await?;
     let steps = |branch: &[TxnStep]| branch.iter().map(describe).collect::<Vec<_>>();
     let (then, otherwise) = (steps(&request.then), steps(&request.otherwise));
     let answer = session.client.call(Kind::CHANGE, request).await?;
@@ -36,19 +33,6 @@ pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Err
     }
     session.ui.show(&answer, &text)?;
     if succeeded { Ok(()) } else { Err(Error::Negative) }
-}
-
-fn writes_of(step: &TxnStep) -> impl Iterator<Item = Write<'_>> {
-    let write = match &step.action {
-        Some(Action::Put(key)) => Some(Write::Put { key, value: step.value() }),
-        Some(Action::Delete(key) | Action::Rename(key) | Action::Expire(key)) => Some(Write::Delete { key }),
-        // The literal start of a pattern covers all keys that it matches.
-        Some(Action::DeleteGlob(pattern)) => {
-            pattern.split(['*', '?']).next().map(|prefix| Write::DeleteUnder { prefix })
-        }
-        _ => None,
-    };
-    write.into_iter().chain(step.to.as_deref().map(|key| Write::Delete { key }))
 }
 
 /// Checks a transaction before anything else is done for it.

@@ -137,6 +137,15 @@ fn check_fractions(fractions: &[Value]) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Whether a rule has a `$ref`.
+pub(crate) fn has_reference(rule: &Value) -> bool {
+    match rule {
+        Value::Array(items) => items.iter().any(has_reference),
+        Value::Object(members) => members.contains_key(REFERENCE) || members.values().any(has_reference),
+        _ => false,
+    }
+}
+
 /// Whether an argument of `if` is one of its results, and no condition.
 pub(crate) fn is_branch(at: usize, count: usize) -> bool {
     at % 2 == 1 || at + 1 == count

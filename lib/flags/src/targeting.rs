@@ -188,6 +188,18 @@ impl Flag {
         variants.remove(variant)
     }
 
+    /// The value that all users get because an operator has paused it.
+    #[must_use]
+    pub fn operators_pause(&self) -> Option<Value> {
+        if self.is_paused_by_file() { None } else { self.paused_value() }
+    }
+
+    /// Whether it needs the shared rules of its set to be served, also while it is paused.
+    #[must_use]
+    pub fn refers_to_shared_rules(&self) -> bool {
+        self.definition.targeting.as_ref().is_some_and(rule::has_reference)
+    }
+
     /// Whether it has a pause that came from a file, so that a later file may change it.
     #[must_use]
     pub fn is_paused_by_file(&self) -> bool {

@@ -166,6 +166,15 @@ fn computed_property_names_nest_as_deeply_as_in_release_0_18() {
 }
 
 #[test]
+fn forty_operators_nest_without_argument_arrays() {
+    for operator in ["var", "!", "!!", "-", "max", "cat", "merge", "missing", "if", "and"] {
+        let condition = (0..39).fold(json!(1), |inner, _| json!({ operator: inner }));
+        let flag = with_rule(&json!({ "if": [condition, "on", "off"] }));
+        assert_eq!(set_of(&[("f".into(), flag)], Bucketing::V3).left_out().next(), None, "{operator}");
+    }
+}
+
+#[test]
 fn arithmetic_fails_on_text_that_is_infinite_or_not_a_number() {
     for operator in ["+", "-", "*", "/"] {
         let rule = json!({ "<": [{ operator: [{ "var": "age" }, 10] }, 50] });

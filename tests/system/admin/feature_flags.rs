@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tonic::{Code, Status, Streaming};
-use vaylix_proto::Command;
+use vaylix_proto::text::{Line, parse_line};
+use vaylix_proto::{Command, Dump, Reply};
 use vaylix_testkit::etcd::Etcd;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::{Connection, set_command};
@@ -321,6 +322,70 @@ fn a_flag_is_paused_and_switched_at_the_memory_limit() {
         let (status, answer) = call(&server, "POST", &format!("/v1/flags/{edit}"), &body.to_string());
         assert_eq!((status, &answer["changed"]), (200, &json!(true)), "{edit}: {answer}");
     }
+}
+
+fn paused_variant(server: &Server, name: &str) -> Value {
+    call(server, "GET", &format!("/v1/flag?name={name}"), "").1["flag"]["pausedVariant"].take()
+}
+
+fn execute(connection: &mut Connection, line: &str) -> Reply {
+    let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line}") };
+    connection.call(&command).unwrap().unwrap()
+}
+
+#[test]
+fn a_switch_keeps_a_pause_or_is_refused() {
+    let (server, _) = shop();
+    let flag = r#"{"state":"ENABLED","variants":{"yes":true,"no":false},"defaultVariant":"yes"}"#;
+    change(&server, "PUT", "/v1/keys/f/a", json!({ "text": flag }));
+    change(&server, "POST", "/v1/flags/pause", json!({ "name": "a", "variant": "yes" }));
+    for _ in 0..2 {
+        change(&server, "POST", "/v1/flags/switch", json!({ "name": "a", "variant": "off" }));
+        assert_eq!(paused_variant(&server, "a"), "no");
+    }
+
+    let (_, refusal) = call(&server, "POST", "/v1/flags/switch", r#"{"name":"a","variant":"on"}"#);
+    assert!(refusal.to_string().contains("SRV-110"), "{refusal}");
+    assert_eq!(paused_variant(&server, "a"), "no");
+}
+
+#[test]
+fn a_pause_outlasts_the_expiry_and_the_lease_of_its_flag_and_its_shared_rules() {
+    let (server, address) = shop();
+    let (_, token) = create_application(&server, "page", &[("evaluate", "f/*")]);
+    let mut owner = Connection::login(server.address()).unwrap();
+    let Reply::Count(lease) = execute(&mut owner, "lease 600") else { panic!("no lease") };
+    let rules = r#"{"all":{"==":[1,1]}}"#;
+    let flag =
+        r#"{"state":"ENABLED","variants":{"on":true,"off":false},"targeting":{"if":[{"$ref":"all"},"on"]}}"#;
+    execute(&mut owner, &format!("set f/$evaluators {rules:?} lease {lease}"));
+    execute(&mut owner, &format!("set f/leased {flag:?} lease {lease}"));
+    execute(&mut owner, &format!("set f/expiring {FLAG:?} ex 600"));
+
+    for name in ["leased", "expiring"] {
+        change(&server, "POST", "/v1/flags/pause", json!({ "name": name }));
+    }
+    execute(&mut owner, &format!("drop lease {lease}"));
+
+    let (_, answer) = ofrep(address, &format!("{ALL}/leased"), &[("x-api-key", &token)], &json!({}));
+    assert_eq!(answer["value"], false, "{answer}");
+    assert_eq!(execute(&mut owner, "persist f/expiring"), Reply::Bool(false));
+    assert_eq!(paused_variant(&server, "expiring"), "off");
+}
+
+#[test]
+fn an_inline_restore_keeps_a_pause_and_clear_deletes_the_flag() {
+    let (server, _) = shop();
+    let mut connection = Connection::login(server.address()).unwrap();
+    let Reply::Value(backup) = execute(&mut connection, "backup") else { panic!("no backup") };
+    let restore = Command::Restore(Dump::Inline(String::from_utf8(backup.to_vec()).unwrap().into()));
+    change(&server, "POST", "/v1/flags/pause", json!({ "name": "new/checkout" }));
+
+    assert_eq!(connection.call(&restore).unwrap(), Ok(Reply::Count(1)));
+    assert_eq!(paused_variant(&server, "new/checkout"), "off");
+
+    execute(&mut connection, "clear");
+    assert_eq!(execute(&mut connection, "get f/new/checkout"), Reply::NotFound);
 }
 
 #[test]

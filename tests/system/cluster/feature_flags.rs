@@ -41,6 +41,16 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
     };
     post(&cluster, "/v1/flags", json!({ "name": "a", "defaultVariant": "on" }));
     post(&cluster, "/v1/flags/pause", json!({ "name": "a" }));
+    let running = json!({ "state": "ENABLED", "variants": { "on": true }, "defaultVariant": "on" });
+    let promotion = json!({ "text": running.to_string() }).to_string();
+    until("a follower refuses a write that ends the pause", || {
+        let login = http::basic("vaylix", "vaylix");
+        let headers = [("authorization", &*login), ("content-type", "application/json")];
+        let address = cluster.admin_address(last)?;
+        let response = http::request(address, "PUT", "/v1/keys/f/a", &headers, promotion.as_bytes()).ok()?;
+        assert_ne!(response.status, 200);
+        String::from_utf8_lossy(&response.body).contains("SRV-110").then_some(())
+    });
     serves(&cluster, false);
     let others = [leader, (leader + 2) % 3];
     for other in others {

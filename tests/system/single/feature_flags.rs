@@ -103,10 +103,10 @@ fn a_switch_asks_at_a_terminal_before_it_drops_a_rollout() {
 }
 
 #[test]
-fn a_script_needs_a_confirmation_to_end_a_pause_by_a_switch() {
+fn a_switch_ends_a_rollout_but_no_pause() {
     let (_server, at) = rolled_out();
     run(&at, "flag pause f");
-    assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains("flag resume"));
+    ctl(&at, &["flag", "on", "f", "--yes"]).failed(1, "flag resume");
     run(&at, "flag resume f");
     run(&at, "flag off f");
     ctl(&at, &["flag", "on", "f"]).failed(0, "warning: flags/f was on for only some users");

@@ -1,4 +1,5 @@
-//! A pause belongs to the operator: plans keep it, and exports leave it out. A rule from a file belongs to the file.
+//! A pause belongs to the operator: other writes keep it, and exports leave it out.
+//! A rule from a file belongs to the file.
 
 use crate::configuration::Desk;
 
@@ -188,36 +189,68 @@ fn the_advice_for_a_removed_flag_keeps_it_off() {
 }
 
 #[test]
-fn whatever_ends_a_pause_says_so() {
+fn commands_for_keys_cannot_end_a_pause() {
     let (desk, _) = paused();
-    let says_so = |line: &str| {
-        let outcome = desk.run(&format!("{line} --yes"));
-        let said = outcome.stderr.contains("ends the pause of");
-        outcome.ok();
-        said
-    };
-    desk.write("paused.json", &desk.run("key get f/wallet --raw").ok());
-    desk.write("inverted.json", &desk.read("paused.json").replace(r#""off":false"#, r#""off":true"#));
-    desk.run("backup create paused.json").ok();
-    desk.run("flag resume wallet").ok();
-    desk.run("backup create running.json").ok();
-    let running = desk.run("key get f/wallet --raw").ok();
+    desk.write("running.json", r#"{"state":"ENABLED","variants":{"on":true},"defaultVariant":"on"}"#);
     desk.write("steps", "del f/wallet");
-    assert!(!says_so(&format!("key put f/wallet {running}")), "there is no pause");
-    let pause = desk.run("key put f/wallet --file paused.json --json").json();
-    assert!(says_so(&format!("key undo {}", pause["revision"].as_str().unwrap())));
-    for (line, expected) in [
-        ("key put f/wallet --file paused.json", false),
-        (&format!("key put f/wallet {running}"), true),
-        ("key put f/wallet --file inverted.json", true),
-        ("key delete f/search", false),
-        ("key delete f/wallet", true),
-        ("key delete --prefix f/", true),
-        ("key txn steps", true),
-        ("backup restore paused.json", false),
-        ("backup restore running.json", true),
-    ] {
-        desk.run("key put f/wallet --file paused.json").ok();
-        assert_eq!(says_so(line), expected, "{line}");
+    let promote = "key put f/wallet --file running.json";
+    for line in
+        [promote, "key delete f/wallet", "key delete --prefix f/", "key expire f/wallet 600", "key txn steps"]
+    {
+        desk.run(&format!("{line} --yes")).fails(1, &["SRV-110", "flag resume"]);
     }
+    assert_eq!([value(&desk, "search"), value(&desk, "wallet")], ["false", "false"]);
+
+    desk.run("flag resume wallet").ok();
+    desk.run(promote).ok();
+}
+
+#[test]
+fn an_undo_ends_only_the_pause_that_its_revision_has_made() {
+    let (desk, _) = paused();
+    let revision =
+        |line: &str| desk.run(line).json()["flag"]["modifiedRevision"].as_str().unwrap().to_owned();
+    desk.run("flag resume wallet").ok();
+    let earlier = revision("flag pause wallet --json");
+    desk.run("flag resume wallet").ok();
+    let present = revision("flag pause wallet --json");
+
+    desk.run(&format!("key undo {earlier} --yes")).failed(0, "will stay paused");
+    assert_eq!(value(&desk, "wallet"), "false");
+    desk.run(&format!("key undo {present} --yes")).failed(0, "ends the pause of");
+    assert_eq!(value(&desk, "wallet"), "true");
+}
+
+#[test]
+fn a_rollback_gives_a_paused_flag_no_expiry() {
+    let (desk, _) = paused();
+    desk.run("key expire f/search 600").ok();
+    let expiring = desk.run("flag get search --json").json()["flag"]["modifiedRevision"].clone();
+    desk.run("key persist f/search").ok();
+    desk.run("flag pause search").ok();
+
+    desk.run(&format!("key rollback --to {} --prefix f/ --yes", expiring.as_str().unwrap())).ok();
+    assert!(desk.run("key persist f/search").ok().contains("nothing to do"));
+}
+
+#[test]
+fn a_restore_keeps_paused_flags_and_their_shared_rules() {
+    let (desk, _) = paused();
+    desk.run("flag resume wallet").ok();
+    desk.run(r#"key put f/$evaluators {"old":{"==":[1,1]}}"#).ok();
+    desk.run("backup create running.json").ok();
+    desk.run(r#"key put f/$evaluators {"old":{"==":[1,2]},"new":{"==":[2,2]}}"#).ok();
+    let variants = r#""state":"ENABLED","variants":{"on":true,"off":false}"#;
+    desk.run(&format!(r#"key put f/later {{{variants},"targeting":{{"if":[{{"$ref":"new"}},"on"]}}}}"#)).ok();
+    for line in ["flag on search", "flag pause wallet", "flag pause later"] {
+        desk.run(line).ok();
+    }
+
+    desk.run("backup restore running.json --yes").ok();
+    for flag in ["search", "wallet", "later"] {
+        assert_eq!(value(&desk, flag), "false", "{flag}");
+    }
+    assert_eq!(desk.keys()["f/$evaluators"], r#"{"new":{"==":[2,2]},"old":{"==":[1,1]}}"#);
+    desk.run("flag resume later").ok();
+    assert_eq!(value(&desk, "later"), "true");
 }

@@ -9,6 +9,7 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
 
 use super::AuditedResponse;
+use crate::core::hooks::Requester;
 use crate::core::write::{self, rules};
 use crate::core::{Identity, Listener, RequestContext};
 
@@ -41,9 +42,15 @@ pub(crate) struct AuthorizedCommand {
     pub(crate) needs: rules::Needs,
     /// Why the client makes the change.
     pub(crate) message: Option<Arc<str>>,
+    /// See [`Caller::allow_ending_pauses`](crate::Caller::allow_ending_pauses).
+    pub(crate) may_end_pauses: bool,
 }
 
 impl AuthorizedCommand {
+    pub(crate) fn requester(&self) -> Requester {
+        Requester { listener: self.listener, may_end_pauses: self.may_end_pauses }
+    }
+
     /// The author of the write, if a key history may record it.
     pub(crate) fn author(&self) -> Option<Arc<Author>> {
         let identity = self.identity.as_ref()?;

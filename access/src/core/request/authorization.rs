@@ -190,6 +190,7 @@ impl Gateway {
             write: None,
             needs,
             message: client.message.clone(),
+            may_end_pauses: client.may_end_pauses,
             answer_bytes_max: self.server_info.frame_len_max,
         };
         client.has_changed_audited_keys |= has_audited_keys && context.changes_audited_keys();

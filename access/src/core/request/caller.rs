@@ -277,7 +277,7 @@ impl Caller {
                     .gateway
                     .hooks()?
                     .write_rule()
-                    .lock_and_check(&payload(&authorized), None, authorized.listener)
+                    .lock_and_check(&payload(&authorized), None, authorized.requester())
                     .await
             {
                 return context.conclude(Err(refusal));
@@ -444,6 +444,12 @@ impl Caller {
 
     pub(crate) fn logged_in(&self) -> Result<&Identity, ErrorReply> {
         self.client.identity().ok_or_else(errors::login_required)
+    }
+
+    /// Lets this caller's commands end the pause of a flag. Only for the methods whose purpose that is. They run on the
+    /// leader, so forwarded commands do not carry this.
+    pub fn allow_ending_pauses(&mut self) {
+        self.client.may_end_pauses = true;
     }
 
     /// Says why this caller changes keys. Their history keeps it, without the secret of a token.

@@ -41,6 +41,7 @@ use crate::core::audit::named_keys::{NamedKeys, changed_by};
 use crate::core::audit::{AuditReservation, SuppressionKind};
 use crate::core::auth::session::SessionView;
 use crate::core::convert::now_ms;
+use crate::core::hooks::Requester;
 use crate::core::latency::RequestClass;
 use crate::core::limits::AUDIT_WAIT_MAX;
 use crate::core::user_limit::Charge;
@@ -69,6 +70,8 @@ pub struct ClientContext {
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
     pub(crate) message: Option<Arc<str>>,
+    /// See [`Caller::allow_ending_pauses`](crate::Caller::allow_ending_pauses).
+    may_end_pauses: bool,
 }
 
 pub(crate) struct ClientInfo {
@@ -177,6 +180,7 @@ impl ClientContext {
             has_failed_login: false,
             explained_denials: false,
             message: None,
+            may_end_pauses: false,
         };
         client.set_identity(identity);
         client
@@ -203,6 +207,10 @@ impl ClientContext {
     /// Makes the message of `SRV-017` name the permission that is missing, and the key.
     pub fn set_explained_denials(&mut self) {
         self.explained_denials = true;
+    }
+
+    pub(crate) fn requester(&self) -> Requester {
+        Requester { listener: self.listener(), may_end_pauses: self.may_end_pauses }
     }
 
     pub(crate) fn peer(&self) -> SocketAddr {

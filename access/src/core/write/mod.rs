@@ -23,6 +23,7 @@ use vaylix_proto::{ErrorReply, Reply, Text, WriteId};
 
 use self::effects::Effects;
 use crate::core::execute::proposal_error;
+use crate::core::hooks::Requester;
 use crate::core::limits::ADMISSIONS_MAX;
 use crate::core::request::admission::AuthorizedCommand;
 use crate::core::{
@@ -45,7 +46,7 @@ pub(crate) struct Attempt {
     pub(crate) policy: Arc<Policy>,
     /// None for the node itself.
     identity: Option<Identity>,
-    listener: Listener,
+    requester: Requester,
     /// See [`Proposal::caller`].
     caller: u64,
     message: Option<Arc<str>>,
@@ -196,8 +197,12 @@ impl Gateway {
     ) -> Result<Committed, WriteError> {
         let op = draft.op().ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
         let effects = Effects::of(&op);
-        let needs =
-            self.check_write(&effects, attempt.listener, attempt.identity.as_ref(), &attempt.policy)?;
+        let needs = self.check_write(
+            &effects,
+            attempt.requester.listener,
+            attempt.identity.as_ref(),
+            &attempt.policy,
+        )?;
         if !attempt.is_admitted {
             self.charge_reserve(attempt.identity()?, &effects, &attempt.policy)?;
         }
@@ -229,7 +234,7 @@ impl Gateway {
         };
         let locks = match needs.state_check {
             true => {
-                self.hooks()?.write_rule().lock_and_check(&payload, attempt.write, attempt.listener).await?
+                self.hooks()?.write_rule().lock_and_check(&payload, attempt.write, attempt.requester).await?
             }
             false => Vec::new(),
         };
@@ -277,7 +282,7 @@ impl Authority<'_> {
                 return Ok(Attempt {
                     policy,
                     identity: client.identity().cloned(),
-                    listener: client.listener(),
+                    requester: client.requester(),
                     caller: client.connection_id(),
                     message: client.message.clone(),
                     write: None,
@@ -285,10 +290,11 @@ impl Authority<'_> {
                 });
             }
         };
+        let node = Requester { listener: Listener::DataPlane, may_end_pauses: false };
         Ok(Attempt {
             policy,
             identity: client.and_then(|client| client.identity.clone()),
-            listener: client.map_or(Listener::DataPlane, |client| client.listener),
+            requester: client.map_or(node, AuthorizedCommand::requester),
             caller: client.map_or(NODE_ITSELF, |client| client.caller),
             message: client.and_then(|client| client.message.clone()),
             write,

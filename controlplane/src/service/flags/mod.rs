@@ -2,12 +2,13 @@
 
 mod rules;
 
+use bytes::Bytes;
 use vaylix_access::flags::{Evaluator, SetName};
-use vaylix_access::{Caller, keys};
+use vaylix_access::{Caller, KeyRecord, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_flags::targeting::RuleChange;
-use vaylix_flags::{Context, Failure, Flag, Invalid, edit};
-use vaylix_proto::{Code, Command, Reply, SetOptions};
+use vaylix_flags::{Context, EVALUATORS, Failure, Flag, Invalid, edit};
+use vaylix_proto::{Code, Command, Compare, Operand, Relation, Reply, SetOptions, Text};
 
 use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
@@ -47,7 +48,7 @@ pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<Ge
     let GetFlagRequest { set, name, with_resumed } = request;
     let mut caller = auth.identify().await?;
     let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
-    let (flag, revision) = read(&mut caller, &set, &name, None).await?;
+    let Stored { flag, revision, .. } = read(&mut caller, &set, &name, None).await?;
     let valid = flag.as_ref().ok();
     let mut resumed_json = String::new();
     if with_resumed && let Some(mut flag) = valid.filter(|flag| flag.paused_variant().is_some()).cloned() {
@@ -76,7 +77,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let default = Some(&*default_variant).filter(|default| !default.is_empty());
     let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
     flag.describe(&description);
-    let revision = write(&mut caller, &set, &name, &flag, 0).await?;
+    let revision = write(&mut caller, key(&set, &name), flag.to_json().into(), 0, None).await?;
     let revision =
         revision.ok_or_else(|| ApiError::conflict("flag", "a flag with this name already exists"))?;
     Ok(CreateFlagResponse { header: header(&caller), flag: Some(summary(&set, &name, Ok(&flag), revision)) })
@@ -86,13 +87,23 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
     let SwitchFlagRequest { set, name, variant, expected_revision, message } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
+    // A kill switch must also work on a flag that is paused at another variant.
+    caller.allow_ending_pauses();
     let edit = |flag: &mut Flag| {
+        let wanted = flag.variant_for(&variant)?;
+        let is_off = flag.variant_for("off").is_ok_and(|off| off == wanted);
+        let is_paused_at_wanted = flag.paused_variant() == Some(&wanted);
+        if flag.paused_value().is_some() && !is_paused_at_wanted && !is_off {
+            let message =
+                format!("the flag {name:?} is paused: resume it first, with `vaylixctl flag resume`");
+            return Err(ApiError::new(Code::InvalidFlag, message));
+        }
+
         // The pause keeps the files of a pipeline from turning the flag on again.
-        let stays_paused =
-            flag.paused_variant() == Some(&variant) && (variant == "off" || !flag.is_paused_by_file());
-        flag.switch(&variant)?;
+        let stays_paused = flag.operators_pause().is_some() || is_paused_at_wanted && is_off;
+        flag.switch(&wanted)?;
         if stays_paused {
-            flag.pause(&variant)?;
+            flag.pause(&wanted)?;
         }
         Ok(())
     };
@@ -131,6 +142,7 @@ pub(crate) async fn pause(auth: RequestAuth, request: PauseFlagRequest) -> Resul
     let PauseFlagRequest { set, name, variant, expected_revision, message, confirm } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
+    caller.allow_ending_pauses();
     let variant = if variant.is_empty() { "off" } else { &variant };
     let edit = |flag: &mut Flag| Ok(flag.pause(&variant_of(flag, variant)?)?);
     let (flag, changed) = change(&auth, &mut caller, &set, &name, expected_revision, edit).await?;
@@ -143,6 +155,7 @@ pub(crate) async fn resume(auth: RequestAuth, request: ResumeFlagRequest) -> Res
     let ResumeFlagRequest { set, name, expected_revision, message } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
+    caller.allow_ending_pauses();
     let edit = |flag: &mut Flag| {
         flag.resume();
         Ok(())
@@ -241,8 +254,9 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteFlagRequest) -> Res
     caller.set_message(&message)?;
     let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
     let key = key(&set, &name);
+    caller.allow_ending_pauses();
     for _ in 0..ATTEMPTS_MAX {
-        let (_, revision) = read(&mut caller, &set, &name, expected_revision).await?;
+        let Stored { revision, .. } = read(&mut caller, &set, &name, expected_revision).await?;
         let command = Command::DelIf { key: key.clone().into(), revision };
         if let Some(revision) = execute(&mut caller, command).await? {
             return Ok(DeleteFlagResponse { header: header(&caller), key, revision });
@@ -307,28 +321,67 @@ async fn change(
     caller.set_linearizable_reads();
     let set = auth.access()?.flags.set_of_flag(caller, set, name)?;
     for _ in 0..ATTEMPTS_MAX {
-        let (flag, modified) = read(caller, &set, name, expected_revision).await?;
+        let Stored { flag, revision: modified, end } = read(caller, &set, name, expected_revision).await?;
         let mut flag =
             flag.map_err(|problem| invalid(name, &problem).with_advice("replace or delete its key"))?;
         let before = flag.to_json();
         edit(&mut flag)?;
-        if flag.to_json() == before {
+        // The end of its key would end a pause, and so would the end of the rules that the flag refers to.
+        let removed_end = end.filter(|_| flag.operators_pause().is_some());
+        if flag.to_json() == before && removed_end.is_none() {
             return Ok((summary(&set, name, Ok(&flag), modified), false));
         }
-        if let Some(revision) = write(caller, &set, name, &flag, modified).await? {
+        if removed_end.is_some() && flag.refers_to_shared_rules() && !keep_shared_rules(caller, &set).await? {
+            continue;
+        }
+        let value = flag.to_json().into();
+        if let Some(revision) = write(caller, key(&set, name), value, modified, removed_end).await? {
             return Ok((summary(&set, name, Ok(&flag), revision), true));
         }
     }
     Err(keeps_changing())
 }
 
-/// A flag or why it is invalid, and the revision at which its key was last modified.
+/// Removes the expiry or the lease of a set's shared rules. Returns false if another client has just changed them.
+async fn keep_shared_rules(caller: &mut Caller, set: &SetName) -> Result<bool> {
+    let key = key(set, EVALUATORS);
+    let Some(found) = keys::get(caller, key.clone().into()).await? else { return Ok(true) };
+    let Some(end) = End::of(&found) else { return Ok(true) };
+    let value = Bytes::copy_from_slice(found.entry.value());
+    Ok(write(caller, key, value, found.modified, Some(end)).await?.is_some())
+}
+
+/// The key of a flag.
+struct Stored {
+    /// The flag, or why it is invalid.
+    flag: Result<Flag, Invalid>,
+    /// The revision at which the key was last modified.
+    revision: u64,
+    end: Option<End>,
+}
+
+/// What deletes a key without a write.
+#[derive(Clone, Copy)]
+enum End {
+    Expiry,
+    Lease,
+}
+
+impl End {
+    fn of(found: &KeyRecord) -> Option<Self> {
+        if found.entry.lease().is_some() {
+            return Some(Self::Lease);
+        }
+        found.entry.expires_at_ms().map(|_| Self::Expiry)
+    }
+}
+
 async fn read(
     caller: &mut Caller,
     set: &SetName,
     name: &str,
     expected_revision: Option<u64>,
-) -> Result<(Result<Flag, Invalid>, u64)> {
+) -> Result<Stored> {
     let found = keys::get(caller, key(set, name).into()).await?.ok_or_else(|| no_such_flag(name))?;
     if expected_revision.is_some_and(|expected| expected != found.modified) {
         return Err(ApiError::conflict(
@@ -336,28 +389,50 @@ async fn read(
             "the flag is not at the expected revision: it was changed concurrently",
         ));
     }
-    Ok((Flag::parse(name, found.entry.value()), found.modified))
+    Ok(Stored {
+        flag: Flag::parse(name, found.entry.value()),
+        revision: found.modified,
+        end: End::of(&found),
+    })
 }
 
-/// Writes a flag if its key was last modified at this revision. Returns the new one.
+/// Writes a key if it was last modified at this revision, and returns the new one. The key keeps its expiry or its
+/// lease, unless that is `removed_end`.
 async fn write(
     caller: &mut Caller,
-    set: &SetName,
-    name: &str,
-    flag: &Flag,
+    key: String,
+    value: Bytes,
     revision: u64,
+    removed_end: Option<End>,
 ) -> Result<Option<u64>> {
-    let options = SetOptions { keep_ttl: true, ..SetOptions::default() };
-    let command =
-        Command::SetIf { key: key(set, name).into(), revision, value: flag.to_json().into(), options };
+    let key = Text::from(key);
+    let options = SetOptions { keep_ttl: removed_end.is_none(), ..SetOptions::default() };
+    let command = match removed_end {
+        None | Some(End::Expiry) => Command::SetIf { key, revision, value, options },
+        // A key keeps its lease until it is deleted.
+        Some(End::Lease) => Command::Txn {
+            compares: vec![Compare {
+                key: key.clone(),
+                relation: Relation::Equal,
+                operand: Operand::Modified(revision),
+            }],
+            then: vec![Command::Del { keys: vec![key.clone()] }, Command::Set { key, value, options }],
+            otherwise: Vec::new(),
+        },
+    };
     execute(caller, command).await
 }
 
 /// Executes a write with a condition. Returns its revision, or none if the condition does not hold.
 async fn execute(caller: &mut Caller, command: Command) -> Result<Option<u64>> {
-    match caller.execute(command, Default::default()).await? {
-        (Reply::Bool(true), Some(revision)) => Ok(Some(revision)),
-        (Reply::Bool(false), _) => Ok(None),
+    let (reply, revision) = caller.execute(command, Default::default()).await?;
+    let holds = match &reply {
+        Reply::Exec(replies) => replies.first(),
+        other => Some(other),
+    };
+    match (holds, revision) {
+        (Some(Reply::Bool(true)), Some(revision)) => Ok(Some(revision)),
+        (Some(Reply::Bool(false)), _) => Ok(None),
         _ => Err(ApiError::unexpected_reply()),
     }
 }

@@ -1,6 +1,5 @@
 //! Feature flags. The server edits and evaluates them.
 
-pub(super) mod pauses;
 mod rules;
 mod switch;
 

@@ -13,21 +13,17 @@ use crate::render::escaped;
 /// So many edits, such as new descriptions, may follow a switch that is still found.
 const LATER_EDITS_MAX: usize = 16;
 
-/// What a switch does that its user may not expect.
-struct Surprise {
-    effect: String,
-    /// Whether a script needs --yes too, because the switch ends a pause.
-    stops_scripts: bool,
-}
-
 pub(super) async fn switch(mut session: Session, change: &Change, variant: &str) -> Result<(), Error> {
     let (set, name, message) = change.parts();
     // A kill switch must also work where this fails.
     let before = change.flag.get(&mut session).await.ok().and_then(|answer| answer.flag).unwrap_or_default();
     let mut expected_revision = None;
     let mut note = None;
-    if let Some(Surprise { effect, stops_scripts }) = surprise(&mut session, &before, variant).await {
-        if session.ui.asks() && (can_ask() || stops_scripts) {
+    if is_refused(&before, variant) {
+        return Err(Error::Local(escaped(&format!("{} is paused: run `flag resume` first", before.key))));
+    }
+    if let Some(effect) = surprise(&mut session, &before, variant).await {
+        if session.ui.asks() && can_ask() {
             session.confirm(&effect, &escaped(&format!("Serve variant `{variant}` to all users"))).await?;
             expected_revision = Some(before.modified_revision);
         } else {
@@ -49,23 +45,31 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
     show_change(&session, &answer, answer.flag.clone(), answer.changed)
 }
 
-async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<Surprise> {
+/// Whether the switch would end a pause. The server refuses that too, but only after the question.
+fn is_refused(flag: &FlagSummary, variant: &str) -> bool {
+    let wanted = match variant {
+        "on" => flag.on_variant.as_str(),
+        "off" => flag.off_variant.as_str(),
+        other => other,
+    };
+    let is_paused = flag.enabled && !flag.paused_variant.is_empty();
+    is_paused && wanted != flag.paused_variant && wanted != flag.off_variant
+}
+
+/// What a switch does that its user may not expect.
+async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<String> {
     let loss = || format!("{} loses its targeting ({})", flag.key, gives(flag));
-    let (effect, stops_scripts) = if flag.paused_variant == variant {
-        (format!("{}; the flag is paused and already serves this variant", loss()), variant != "off")
-    } else if !flag.paused_variant.is_empty() {
-        (format!("{}; to keep the targeting, use `flag resume` instead", loss()), variant != "off")
-    } else if flag.has_rules || !flag.rollout.is_empty() {
-        (format!("{}; to keep the targeting, use `flag pause` instead", loss()), false)
+    let effect = if !flag.paused_variant.is_empty() || flag.has_rules || !flag.rollout.is_empty() {
+        format!("{}; to keep the targeting, use `flag pause` instead", loss())
     } else if variant != "off"
         && let Some(revision) = switched_off_at(session, flag).await
     {
         let past = format!("{} was on for only some users before it was turned off", flag.key);
-        (format!("{past}; `key undo {revision}` restores that targeting"), false)
+        format!("{past}; `key undo {revision}` restores that targeting")
     } else {
         return None;
     };
-    Some(Surprise { effect: escaped(&effect), stops_scripts })
+    Some(escaped(&effect))
 }
 
 /// The revision that has switched a flag off and has removed its targeting, unless it was switched since. None if the
