@@ -205,13 +205,15 @@ function noteStaleness(url, response) {
   for (const listener of staleListeners) listener();
 }
 
-async function send(method, url, { body, signal, timeoutMs } = {}) {
+async function send(method, url, { body, signal, timeoutMs, optional } = {}) {
   if (isOtherCluster) throw otherCluster();
   const reads = method === "GET";
   const limitMs = timeoutMs ?? (reads ? READ_TIMEOUT_MS : undefined);
   const timeout = limitMs === undefined ? undefined : AbortSignal.timeout(limitMs);
   const signals = [signal, timeout].filter(Boolean);
   const headers = headersFor(body === undefined ? {} : { "content-type": "application/json" });
+  // Old data is accepted only where `call` raises the banner for it.
+  if (!optional) headers["vaylix-accept-stale"] = "true";
   try {
     return await fetch(url, {
       method,

@@ -65,13 +65,13 @@ macro_rules! operations {
 operations! {
     service ClusterService {
         GET "/v1/cluster/status" [Own Member] => get_status(GetStatusRequest) = cluster::get_status;
-        GET "/v1/cluster/members" => list_members(ListMembersRequest) = cluster::list_members;
+        GET "/v1/cluster/members" [Status] => list_members(ListMembersRequest) = cluster::list_members;
         POST "/v1/cluster/members" [Leader Long] => add_member(AddMemberRequest) = cluster::add_member;
         DELETE "/v1/cluster/members/{name}" [Leader Long] =>
             remove_member(RemoveMemberRequest) = cluster::remove_member;
         POST "/v1/cluster/leader" [Leader Long] =>
             transfer_leadership(TransferLeadershipRequest) = cluster::transfer_leadership;
-        GET "/v1/cluster/upgrade" => get_upgrade(GetUpgradeRequest) = cluster::get_upgrade;
+        GET "/v1/cluster/upgrade" [Status] => get_upgrade(GetUpgradeRequest) = cluster::get_upgrade;
         POST "/v1/cluster/upgrade" [Leader Long] =>
             finalize_upgrade(FinalizeUpgradeRequest) = cluster::finalize_upgrade;
     }
@@ -79,7 +79,8 @@ operations! {
         GET "/v1/activity" [Member PerNode] => get_activity(GetActivityRequest) = activity::get;
     }
     service MaintenanceService {
-        GET "/v1/maintenance" => get_maintenance_mode(GetMaintenanceModeRequest) = maintenance::get_mode;
+        GET "/v1/maintenance" [Status] =>
+            get_maintenance_mode(GetMaintenanceModeRequest) = maintenance::get_mode;
         PUT "/v1/maintenance" [Leader] =>
             set_maintenance_mode(SetMaintenanceModeRequest) = maintenance::set_mode;
         POST "/v1/snapshots" [Leader Bulk] => take_snapshot(TakeSnapshotRequest) = maintenance::take_snapshot;
@@ -98,7 +99,7 @@ operations! {
         DELETE "/v1/backups/{name}" [Own Long] => delete_backup(DeleteBackupRequest) = backup::delete;
     }
     service ArchiveService {
-        GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
+        GET "/v1/archive" [Leader Status] => get_archive(GetArchiveRequest) = archive::get;
         POST "/v1/archive/flush" [Leader Bulk] => flush_archive(FlushArchiveRequest) = archive::flush;
         POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
         POST "/v1/archive/restore" [Leader Bulk] =>
@@ -158,7 +159,7 @@ operations! {
     service AccessService {
         POST "/v1/login" [Open] => login(LoginRequest) = access::login;
         POST "/v1/logout" [Own] => logout(LogoutRequest) = access::logout;
-        GET "/v1/whoami" => who_am_i(WhoAmIRequest) = access::who_am_i;
+        GET "/v1/whoami" [Status] => who_am_i(WhoAmIRequest) = access::who_am_i;
         GET "/v1/session" [Own] => get_session(GetSessionRequest) = access::get_session;
         POST "/v1/session/renew" => renew_session(RenewSessionRequest) = access::renew_session;
         GET "/v1/users" => list_users(ListUsersRequest) = access::list_users;
@@ -291,9 +292,11 @@ async fn audit_events(
 async fn key_events(
     uri: Uri,
     headers: HeaderMap,
-    Extension(auth): Extension<RequestAuth>,
+    Extension(mut auth): Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut request = watch_request(parameters(uri.query())?)?;
+    let mut parameters = parameters(uri.query())?;
+    auth.take_stale_parameter(&mut parameters)?;
+    let mut request = watch_request(parameters)?;
     // A browser that comes again knows more than the address that it was given at first.
     if let Some(last) = last_event_id(&headers) {
         last.clone_into(&mut request.after);

@@ -1,5 +1,6 @@
 //! Authentication of requests, and the way to the gateway.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -15,9 +16,10 @@ use vaylix_access::{
     Access, Caller, ClientContext, Connection, Executor, ForwardedLogin, Gateway, Identity, Listener,
     UserTotals, Work, network,
 };
+use vaylix_admin_proto::reason;
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{Backlog, ClientCertificate, Forwarded, bearer_token};
-use vaylix_proto::Credential;
+use vaylix_proto::{Code, Credential, ErrorReply};
 
 use crate::confirmation::Confirmation;
 use crate::conn_info::ConnInfo;
@@ -26,8 +28,14 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{AUTHORIZATION_BYTES_MAX, CONNECTION_WINDOW_BYTES, REQUEST_TIME_MAX};
 use crate::permits::PermitSlot;
+use crate::query::switch;
 use crate::request_metrics::Protocol;
 use crate::stream_limits::StreamKind;
+
+/// With the value `true`, a request accepts a read that no leader has confirmed.
+const ACCEPT_STALE_HEADER: &str = "vaylix-accept-stale";
+/// The query parameter with the same meaning.
+pub(crate) const STALE_PARAMETER: &str = "stale";
 
 /// The origin and the credentials of a request. Added to every request before its handler.
 #[derive(Clone)]
@@ -50,7 +58,9 @@ pub(crate) struct RequestAuth {
     pub(crate) slot: Option<Arc<PermitSlot>>,
     /// Whether [`identify`](Self::identify) also waits until this node has applied all acknowledged writes.
     pub(crate) needs_current_state: bool,
-    /// Set if that has failed, so that the response may be stale.
+    /// Whether the request goes on if that fails.
+    pub(crate) accepts_stale: bool,
+    /// Set if it has gone on, so that the response may be stale.
     pub(crate) is_stale: Arc<AtomicBool>,
     /// Present if the client asks which members have applied its change.
     pub(crate) confirmation: Option<Confirmation>,
@@ -141,6 +151,7 @@ impl RequestAuth {
             set_cookie_headers: Arc::default(),
             slot: None,
             needs_current_state: false,
+            accepts_stale: headers.get(ACCEPT_STALE_HEADER).is_some_and(|value| value == "true"),
             is_stale: Arc::default(),
             confirmation: Confirmation::of(headers),
             totals: Arc::default(),
@@ -161,10 +172,19 @@ impl RequestAuth {
             set_cookie_headers: Arc::default(),
             slot: None,
             needs_current_state: false,
+            accepts_stale: false,
             is_stale: Arc::default(),
             confirmation: None,
             totals: Arc::default(),
         }
+    }
+
+    /// Takes `stale` out of the query parameters of a read.
+    pub(crate) fn take_stale_parameter(&mut self, parameters: &mut BTreeMap<String, String>) -> Result<()> {
+        if let Some(value) = parameters.remove(STALE_PARAMETER) {
+            self.accepts_stale = switch(STALE_PARAMETER, &value)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn is_forwarded(&self) -> bool {
@@ -256,7 +276,8 @@ impl RequestAuth {
     /// # Errors
     /// `SRV-005` before the server is ready, `SRV-007` for unreadable credentials, an invalid token or a
     /// certificate that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only
-    /// a cookie, `SRV-012` when the user has its share of requests or connections, or exceeds its limit.
+    /// a cookie, `SRV-012` when the user has its share of requests or connections, or exceeds its limit,
+    /// `SRV-036` when no leader confirms the state that the request needs.
     pub(crate) fn identify(&self) -> impl Future<Output = Result<Caller>> {
         self.identify_for(Work::Other)
     }
@@ -294,14 +315,29 @@ impl RequestAuth {
                 slot.charge.get_or_init(|| charge);
             }
         }
-        if self.needs_current_state && caller.client().identity().is_some() && !caller.confirm_reads().await {
-            if self.is_forwarded() {
-                // A forwarded response has no header. After this error, the follower answers by itself.
-                return Err(vaylix_access::errors::unconfirmed().into());
-            }
-            self.is_stale.store(true, Ordering::Relaxed);
+        if self.needs_current_state
+            && caller.client().identity().is_some()
+            && let Err(refusal) = caller.confirm_reads().await
+        {
+            self.go_on_unconfirmed(refusal)?;
         }
         Ok(caller)
+    }
+
+    /// Marks the response as stale, if the request accepts that. Otherwise returns the error for `refusal`.
+    fn go_on_unconfirmed(&self, refusal: ErrorReply) -> Result<()> {
+        if self.is_forwarded() {
+            // A forwarded response has no header. After this error, the follower decides by itself.
+            return Err(vaylix_access::errors::unconfirmed().into());
+        }
+        if self.accepts_stale {
+            self.is_stale.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        if refusal.known_code() == Some(Code::ReplicationAcknowledgementUnavailable) {
+            return Err(ApiError::read_unconfirmed().with_reason(reason::READ_UNCONFIRMED));
+        }
+        Err(refusal.into())
     }
 
     /// Authenticates a caller whose commands the leader executes. A forwarded request is not passed on again.

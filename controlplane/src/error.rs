@@ -117,6 +117,9 @@ fixed! {
     starting, EngineWorkerClosed, "engine worker is unavailable: the server is starting; see /startupz";
     /// The server is stopping, so streams end.
     stopping, EngineWorkerClosed, "engine worker is unavailable: the server is stopping";
+    /// The node may lack acknowledged writes.
+    read_unconfirmed, ReplicationAcknowledgementUnavailable,
+        "the node could not confirm this read with a leader, so its data may be out of date";
     /// Too many requests are in progress.
     busy, RateLimitExceeded,
         "request rate limit exceeded: too many control plane requests are in progress";

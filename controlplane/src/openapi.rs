@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use vaylix_admin_proto::DESCRIPTORS;
 
 use crate::api::{self, Mark, Operation};
+use crate::auth::STALE_PARAMETER;
 use crate::limits::PAGE_MAX;
 
 const PACKAGE: &str = ".vaylix.admin.v1.";
@@ -103,6 +104,9 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
     if operation.is(Mark::Raw) {
         parameters.push(in_query("raw", &json!({ "type": "boolean" })));
     }
+    if operation.reads_state() && !operation.is(Mark::Status) && !operation.is(Mark::Open) {
+        parameters.push(stale_parameter());
+    }
     let can_wait = operation.is(Mark::Waits);
     if can_wait {
         for name in ["after", "wait"] {
@@ -140,6 +144,13 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
 
 fn in_query(name: &str, schema: &Value) -> Value {
     json!({ "name": name, "in": "query", "schema": schema })
+}
+
+fn stale_parameter() -> Value {
+    let mut parameter = in_query(STALE_PARAMETER, &json!({ "type": "boolean" }));
+    parameter["description"] =
+        json!("If no leader confirms the read, return the node's own data instead of `SRV-036`.");
+    parameter
 }
 
 /// The content of a backup, for download and upload.
@@ -195,8 +206,9 @@ fn key_events(schemas: &Map<String, Value>) -> Value {
         ("end", "StreamEnd", "The reason why the stream is closing"),
     ];
     let fields = schemas["WatchRequest"]["properties"].as_object();
-    let parameters: Vec<Value> =
+    let mut parameters: Vec<Value> =
         fields.into_iter().flatten().map(|(name, schema)| in_query(name, schema)).collect();
+    parameters.push(stale_parameter());
     stream("watch", "WatchService", &parameters, &events)
 }
 

@@ -1,5 +1,7 @@
 //! The JSON form of operations.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams};
 use axum::response::{IntoResponse, Response};
@@ -59,22 +61,25 @@ pub(super) async fn execute(
 
 async fn answer(
     operation: &'static Operation,
-    auth: RequestAuth,
+    mut auth: RequestAuth,
     request: Request<Body>,
 ) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let path = RawPathParams::from_request_parts(&mut head, &()).await;
     let path = path.map_err(|rejection| ApiError::field("path", rejection.body_text()));
     let key = |path: RawPathParams| path.iter().next().map_or("", |(_, key)| key).to_owned();
-    let query = head.uri.query();
-    if operation.is(Mark::Waits) && query::has(query, "after") {
-        return wait::execute(key(path?), query, &auth).await;
+    let mut parameters = parameters(head.uri.query())?;
+    if !operation.may_change() {
+        auth.take_stale_parameter(&mut parameters)?;
+    }
+    if operation.is(Mark::Waits) && parameters.contains_key("after") {
+        return wait::execute(key(path?), parameters, &auth).await;
     }
     let body = body.collect().await.map_err(|error| ApiError::of_body(&error, operation.body_bytes_max()))?;
-    if operation.is(Mark::Raw) && query::has(query, "raw") {
-        return raw::execute(operation, key(path?), query, auth, body.to_bytes()).await;
+    if operation.is(Mark::Raw) && parameters.contains_key("raw") {
+        return raw::execute(operation, key(path?), parameters, auth, body.to_bytes()).await;
     }
-    let request = read(operation, path, query, &body.to_bytes())?;
+    let request = read(operation, path, parameters, &body.to_bytes())?;
     (operation.run)(operation, auth, EncodedRequest::Json(request)).await.map(response)
 }
 
@@ -104,7 +109,7 @@ pub(super) fn decode<Q: DeserializeOwned>(request: &JsonRequest) -> Result<Q> {
 fn read(
     operation: &Operation,
     path: Result<RawPathParams>,
-    query: Option<&str>,
+    parameters: BTreeMap<String, String>,
     body: &[u8],
 ) -> Result<JsonRequest> {
     super::large::check_json(body)?;
@@ -124,7 +129,7 @@ fn read(
         (false, false) => return Err(ApiError::field("body", "this method does not accept a request body")),
     };
     let source = if has_body { "body" } else { "query" };
-    for (name, value) in parameters(query)? {
+    for (name, value) in parameters {
         match name.as_str() {
             // Operations with a body take all fields in it.
             _ if has_body => {

@@ -34,6 +34,8 @@ pub(crate) enum Mark {
     Own,
     /// It collects what each node keeps for itself, and reads no replicated state.
     PerNode,
+    /// An operator needs it without a quorum too, so it accepts stale data without being asked to.
+    Status,
     /// Its handler has the leader execute commands, so the operation itself is not forwarded.
     Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
@@ -165,6 +167,7 @@ where
         // A member that is asked for its part of a response reports its own data.
         let is_part = auth.is_forwarded() && operation.is(Mark::Member);
         auth.needs_current_state = operation.reads_state() && !is_part;
+        auth.accepts_stale |= operation.is(Mark::Status);
         let response = match forwarding {
             Some(forwarding) => match forwarding.execute(request.encode_to_vec()).await {
                 Ok(Some(response)) if !is_json => return Ok(response),
@@ -211,8 +214,8 @@ fn with_overdue_election(response: EncodedResponse, gateway: Option<Gateway>) ->
     })
 }
 
-/// Whether the leader does not answer, or does not know the operation. A follower can answer a read itself
-/// then, with what it knows.
+/// Whether the leader does not answer, or does not know the operation. A follower then executes a read
+/// itself.
 fn is_without_answer(error: &ApiError) -> bool {
     matches!(error.code(), Some(Code::ReplicationAcknowledgementUnavailable | Code::UnsupportedRemoteCommand))
 }

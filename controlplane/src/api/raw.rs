@@ -1,5 +1,7 @@
 //! Values of keys as they are, without JSON and base64: `GET` and `PUT /v1/keys/{key}?raw`.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use super::json::to_response;
 use super::operation::{EncodedRequest, Operation, from_protobuf};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
-use crate::query::{self, number, parameters, switch};
+use crate::query::{self, number, switch};
 
 /// The parameter that asks for it.
 const RAW: &str = "raw";
@@ -20,11 +22,10 @@ const RAW: &str = "raw";
 pub(super) async fn execute(
     operation: &'static Operation,
     key: String,
-    query: Option<&str>,
+    mut parameters: BTreeMap<String, String>,
     auth: RequestAuth,
     body: Bytes,
 ) -> Result<Response> {
-    let mut parameters = parameters(query)?;
     if let Some(value) = parameters.remove(RAW)
         && !switch(RAW, &value)?
     {

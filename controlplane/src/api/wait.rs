@@ -12,7 +12,7 @@ use super::json::to_response;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::limits::{CHANGE_WAIT_DEFAULT, CHANGE_WAIT_MAX, REQUEST_TIME_MAX};
-use crate::query::{self, parameters};
+use crate::query;
 use crate::service::watch::KeyWatch;
 
 /// The token after which a request can wait, in the answer to each GET of a key.
@@ -26,8 +26,12 @@ pub(super) fn current_token(auth: &RequestAuth) -> Option<HeaderValue> {
 }
 
 /// Answers with the changes of the key after the token; with 204 and a newer token if there is none in time.
-pub(super) async fn execute(key: String, query: Option<&str>, auth: &RequestAuth) -> Result<Response> {
-    let (after, wait) = choice(parameters(query)?)?;
+pub(super) async fn execute(
+    key: String,
+    parameters: BTreeMap<String, String>,
+    auth: &RequestAuth,
+) -> Result<Response> {
+    let (after, wait) = choice(parameters)?;
     let deadline = Instant::now() + wait;
     // A key with * or ? is also a pattern for others.
     let request = WatchRequest { pattern: key.clone(), after: after.clone(), ..WatchRequest::default() };
@@ -173,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_default_wait_is_shorter_than_the_timeouts_of_proxies() {
-        let (_, wait) = choice(parameters(Some("after=x")).unwrap()).unwrap();
+        let (_, wait) = choice(query::parameters(Some("after=x")).unwrap()).unwrap();
         assert_eq!(wait, Duration::from_secs(30));
     }
 

@@ -337,7 +337,7 @@ async fn delete_binary(
 }
 
 pub(crate) async fn delete_matching(
-    auth: RequestAuth,
+    mut auth: RequestAuth,
     request: DeleteKeysRequest,
 ) -> Result<DeleteKeysResponse> {
     let DeleteKeysRequest { prefix, glob, validate_only, message, binary_keys } = request;
@@ -361,6 +361,8 @@ pub(crate) async fn delete_matching(
         ("", glob) => Text::from(glob),
         _ => return Err(ApiError::field("glob", "cannot be combined with a prefix")),
     };
+    // A dry run looks at the keys of this node.
+    auth.needs_current_state = validate_only;
     let mut caller = auth.identify_for_leader().await?.with_explained_denials();
     caller.set_message(&message)?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::control::{admin_address, call, log_in};
-use vaylix_testkit::ctl::ctl;
+use vaylix_testkit::ctl::{self, ctl};
 use vaylix_testkit::network::Link;
 use vaylix_testkit::outcome::{outcome, outcome_with_input};
 use vaylix_testkit::process::Process;
@@ -19,7 +19,7 @@ use crate::support::{Cluster, SLOW_ELECTIONS, TIMEOUT, until};
 const STALE: &str = "vaylix-stale";
 
 #[test]
-fn a_read_on_a_follower_is_current_or_marked_as_stale() {
+fn a_read_on_a_follower_is_current_or_refused() {
     let cluster = Cluster::start(3, &[]);
     let (leader, followers) = cluster.roles();
     let leader = cluster.server(leader).unwrap();
@@ -33,40 +33,111 @@ fn a_read_on_a_follower_is_current_or_marked_as_stale() {
         let (status, response) = call(leader, "PUT", &format!("/v1/keys/{key}?raw"), value);
         assert_eq!(status, 200, "{response}");
     };
-    let mut current_count = 0;
     for round in 0..20 {
         put("k", &round.to_string());
-        let read = get("/v1/keys/k?raw");
         // On an overloaded machine, the follower may not catch up in time.
-        if read.header(STALE).is_empty() {
-            assert_eq!(read.text(), round.to_string());
-            current_count += 1;
-        }
+        let read = until("it confirms", || Some(get("/v1/keys/k?raw")).filter(|read| read.status != 503));
+        assert_eq!((read.text(), read.header(STALE)), (round.to_string(), ""));
     }
-    assert!(current_count > 0);
 
-    cluster.nodes[followers[0]].expect("k", b"19");
     assert_eq!(cluster.nodes[followers[0]].call(&Command::PauseReplication), Ok(Reply::Ok));
     put("k", "newest");
     put("added", "later");
+    for (method, path) in [
+        ("GET", "/v1/keys/k"),
+        ("GET", "/v1/keys/k?raw"),
+        ("GET", "/v1/keys/k?stale=false"),
+        ("GET", "/v1/keys/added"),
+        ("GET", "/v1/keys"),
+        ("GET", "/v1/users"),
+        ("GET", "/v1/tokens"),
+        ("GET", "/v1/watch?pattern=k"),
+        ("DELETE", "/v1/keys?prefix=added&binaryKeys&validateOnly"),
+    ] {
+        let (status, problem) = call(follower, method, path, "");
+        let refusal = (status, problem["code"].as_str(), problem["reason"].as_str());
+        assert_eq!(refusal, (503, Some("SRV-036"), Some("read_unconfirmed")), "{path}: {problem}");
+    }
     for (path, status, stale) in [
-        ("/v1/keys/k", 200, "true"),
-        ("/v1/keys/added", 404, "true"),
-        ("/v1/keys", 200, "true"),
-        ("/v1/users", 200, "true"),
+        ("/v1/keys/k?stale", 200, "true"),
+        ("/v1/keys/added?stale", 404, "true"),
+        ("/v1/keys?stale=true", 200, "true"),
+        ("/v1/users?stale", 200, "true"),
+        ("/v1/cluster/members", 200, "true"),
+        ("/v1/cluster/upgrade", 200, "true"),
+        ("/v1/maintenance", 200, "true"),
+        ("/v1/whoami", 200, "true"),
         ("/v1/cluster/status", 200, ""),
+        ("/v1/cluster/status?stale", 200, ""),
+        ("/v1/settings", 200, ""),
     ] {
         let read = get(path);
         assert_eq!((read.status, read.header(STALE)), (status, stale), "{path}");
     }
-    let both = format!("{},{}", admin_address(follower), admin_address(leader));
-    for (key, value) in [("k", "newest"), ("added", "later")] {
-        let read = ctl(&both, &["key", "get", "--raw", key]);
-        assert_eq!((read.stdout.as_str(), read.stderr.as_str()), (value, ""));
+    assert_eq!(get("/v1/keys/k?raw&stale").text(), "19");
+    assert_eq!(call(follower, "PUT", "/v1/keys/k?raw&stale", "x").0, 400);
+}
+
+#[test]
+fn vaylixctl_shows_old_data_only_when_asked() {
+    check_vaylixctl_at_paused_follower(&Cluster::start(3, &[]));
+}
+
+#[test]
+#[ignore = "run by `tests/slow previous_release`"]
+fn vaylixctl_refuses_the_old_data_of_a_node_of_the_previous_release() {
+    let programs = std::env::var_os("VAYLIX_LAST_RELEASE").expect("the directory of the previous release");
+    let previous = std::path::absolute(programs).unwrap().join("vaylix");
+    let mut cluster = Cluster::prepare(3, &[]);
+    (0..3).for_each(|node| cluster.use_program(node, Some(&previous)));
+    cluster.start_all();
+    cluster.settle();
+    check_vaylixctl_at_paused_follower(&cluster);
+}
+
+fn check_vaylixctl_at_paused_follower(cluster: &Cluster) {
+    cluster.set("shop/host", b"old");
+    cluster.expect_everywhere("shop/host", b"old");
+    let (leader, followers) = cluster.roles();
+    assert_eq!(cluster.nodes[followers[0]].call(&Command::PauseReplication), Ok(Reply::Ok));
+    cluster.set("shop/host", b"new");
+    cluster.set("shop/added", b"later");
+    let follower = cluster.server(followers[0]).unwrap();
+    let export = "key export --prefix shop/ --to - --format json";
+
+    // Each command waits for a leader, so they run at the same time.
+    std::thread::scope(|scope| {
+        for (line, status) in [
+            ("key get shop/host", 1),
+            ("key get shop/added", 1),
+            ("key list --prefix shop/", 1),
+            (export, 1),
+            ("key diff --prefix shop/ --with other/", 2),
+            ("watch shop/*", 1),
+            ("user list", 1),
+        ] {
+            scope.spawn(move || {
+                let read = ctl::run(follower, line);
+                read.fails(status, &["SRV-036", "--stale"]);
+                assert_eq!(read.stdout, "", "{line}");
+            });
+        }
+    });
+    for line in
+        ["status", "members", "settings", "maintenance status", "upgrade status", "audit list", "whoami"]
+    {
+        ctl::run(follower, line).ok();
     }
-    let alone = ctl(&admin_address(follower).to_string(), &["key", "get", "--raw", "k"]);
-    assert_eq!(alone.stdout, "19");
-    alone.fails(0, &["may be out of date"]);
+
+    let asked = ctl::run(follower, "key get --raw shop/host --stale");
+    assert_eq!((asked.status, asked.stdout.as_str(), asked.stderr.as_str()), (0, "old", ""));
+    assert_eq!(ctl::run(follower, &format!("{export} --stale")).json(), serde_json::json!({ "host": "old" }));
+    ctl::run(follower, "key put shop/host third --stale").fails(2, &["commands that change nothing"]);
+
+    // A current node is preferred, even with `--stale`.
+    let both = format!("{},{}", admin_address(follower), cluster.admin_address(leader).unwrap());
+    assert_eq!(ctl(&both, &["key", "get", "--raw", "shop/added"]).ok(), "later");
+    assert_eq!(ctl(&both, &["key", "get", "--raw", "shop/host", "--stale"]).ok(), "new");
 }
 
 #[test]
@@ -87,6 +158,7 @@ fn a_leader_that_is_cut_off_refuses_reads_of_keys() {
         assert_eq!((status, response["code"].as_str()), (503, Some("SRV-036")), "{path}: {response}");
     }
     ctl(&cut_off, &["key", "get", "k"]).fails(1, &["SRV-036"]);
+    assert_eq!(ctl(&cut_off, &["key", "get", "--raw", "k", "--stale"]).ok(), "old");
     ctl(&cut_off, &["status"]).ok();
     ctl(&cut_off, &["members"]).ok();
     assert_eq!(ctl(&format!("{cut_off},{current}"), &["key", "get", "--raw", "k"]).ok(), "new");
@@ -139,6 +211,26 @@ fn get_run_and_render_see_the_last_write_at_a_slow_follower() {
 }
 
 #[test]
+fn a_watch_of_the_control_plane_starts_with_the_last_write_at_a_slow_follower() {
+    if !Stall::is_allowed() {
+        return;
+    }
+    let (cluster, follower, stall) = with_slow_follower(Duration::from_millis(500));
+    let follower = cluster.server(follower).unwrap();
+    let authorization = log_in(follower, DEFAULT_LOGIN);
+    let headers = [("authorization", authorization.as_str())];
+    cluster.set("shop/count", b"1");
+    let mut events = until("the follower catches up in time", || {
+        let events =
+            http::Events::open(admin_address(follower), "/v1/watch?pattern=shop/*", &headers).unwrap();
+        (events.head.status != 503).then_some(events)
+    });
+    let state = events.await_event("state").unwrap();
+    assert!(state.contains(r#""text":"1""#), "{state}");
+    stall.end().unwrap();
+}
+
+#[test]
 fn twenty_processes_under_one_lock_lose_no_update_at_a_slow_follower() {
     if !Stall::is_allowed() {
         return;
@@ -162,7 +254,7 @@ fn twenty_processes_under_one_lock_lose_no_update_at_a_slow_follower() {
 }
 
 #[test]
-fn without_a_quorum_only_a_follower_answers_and_only_by_default() {
+fn without_a_quorum_the_client_reads_keys_only_with_local_consistency() {
     let cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
     cluster.set("k", b"old");
     cluster.expect_everywhere("k", b"old");
@@ -170,32 +262,22 @@ fn without_a_quorum_only_a_follower_answers_and_only_by_default() {
     let follower = followers[0];
     cluster.network().set_between_nodes(Link::Reset);
     let get = |nodes: &[usize]| client(&cluster, nodes, &["get", "k"]);
-    let mut under_lock = get(&[follower]);
-    under_lock.env("VAYLIX_LOCK", "job");
     let explicit = client(&cluster, &followers, &["--consistency", "linearizable", "get", "k"]);
+    let users = client(&cluster, &followers, &["show", "users"]);
     // Each case waits for the client's timeout, so they run at the same time.
     std::thread::scope(|scope| {
-        for command in [get(&[follower]), get(&[former, follower])] {
-            scope.spawn(|| {
-                let read = outcome(command);
-                read.fails(0, &["may be out of date"]);
-                assert_eq!(read.stdout, "old\n");
-            });
-        }
-        for command in [get(&[former]), under_lock, explicit] {
+        for command in [get(&[follower]), get(&[former, follower]), get(&[former]), explicit, users] {
             scope.spawn(|| {
                 let read = outcome(command);
                 assert!(read.status != 0 && read.stdout.is_empty(), "{read:?}");
                 assert!(!read.stderr.is_empty() && !read.stderr.contains("writes are rejected"), "{read:?}");
             });
         }
-        let script = client(&cluster, &followers, &["--exit-on-error"]);
-        let script = outcome_with_input(script, b"get k\nlist\nshow users\nmaintenance status\nping\n");
         assert_eq!(
-            (script.status, script.stderr.matches("may be out of date").count()),
-            (0, 4),
-            "{script:?}"
+            outcome(client(&cluster, &[follower], &["--consistency", "local", "get", "k"])).ok(),
+            "old\n"
         );
+        outcome(client(&cluster, &followers, &["maintenance", "status"])).ok();
     });
 }
 
@@ -238,6 +320,6 @@ fn a_session_reads_linearizably_again_after_an_outage() {
 
     let script =
         outcome_with_input(client(&cluster, &[follower], &[]), b"get k\nresume replication\nget k\n");
-    assert!(script.stdout.contains("old\nOK\nnew\n"), "{script:?}");
-    assert_eq!(script.stderr.matches("may be out of date").count(), 1, "{script:?}");
+    assert!(script.stdout.contains("SRV-036") && !script.stdout.contains("old\n"), "{script:?}");
+    assert!(script.stdout.contains("OK\nnew\n"), "{script:?}");
 }

@@ -59,7 +59,7 @@ fn expect_no_failure(writers: Vec<Writer<'_>>, change: impl FnOnce()) {
 
 fn ctl_writer(endpoints: String, arguments: &'static [&'static str]) -> Writer<'static> {
     Box::new(move || match ctl::ctl(&endpoints, arguments) {
-        done if done.status == 0 && !done.stderr.contains("out of date") => Ok(()),
+        done if done.status == 0 => Ok(()),
         failed => Err(format!("vaylixctl {arguments:?}: {failed:?}")),
     })
 }

@@ -222,7 +222,7 @@ fn the_name_of_a_dropped_user_gets_advice() {
 }
 
 #[test]
-fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
+fn reads_of_a_follower_without_a_majority_need_the_stale_option() {
     let flags = [&vaylix_testkit::timeouts::SLOW_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat();
     let mut cluster = Cluster::start(2, &flags);
     let leader = cluster.leader();
@@ -230,20 +230,36 @@ fn reads_of_a_follower_without_a_majority_come_with_a_warning() {
     let await_health = |status: i32| {
         wait::until("the health changes", || (ctl(&at, &["health"]).status == status).then_some(()));
     };
-    let warning = "the data may be out of date";
     await_health(0);
     ctl(&at, &["prefix", "set", "f/", "--flags", "shop"]).ok();
     ctl(&at, &["flag", "create", "a"]).ok();
-    assert!(!ctl(&at, &["flag", "list"]).stderr.contains(warning));
+    ctl(&at, &["flag", "list"]).ok();
     assert_eq!(ctl(&at, &["status"]).stderr, "");
     cluster.kill(leader);
     await_health(1);
-    ctl(&at, &["flag", "list"]).fails(0, &[warning]);
-    ctl(&at, &["flag", "eval", "a"]).fails(0, &[warning]);
-    ctl(&at, &["key", "get", "f/a"]).fails(0, &[warning]);
-    ctl(&at, &["key", "get", "missing"]).fails(1, &[warning]);
-    ctl(&at, &["user", "list"]).fails(0, &[warning]);
-    assert!(!ctl(&at, &["status"]).stderr.contains(warning));
+    let reads: [&[&str]; 4] =
+        [&["flag", "list"], &["flag", "eval", "a"], &["key", "get", "f/a"], &["user", "list"]];
+    // Each command waits for a leader, so they run at the same time.
+    std::thread::scope(|scope| {
+        for read in reads {
+            scope.spawn(|| {
+                ctl(&at, read).fails(1, &["SRV-036", "--stale"]);
+                ctl(&at, &[read, &["--stale"]].concat()).ok();
+            });
+        }
+        // These requests are no plain reads, so they need the leader itself.
+        let server = cluster.server(1 - leader).unwrap();
+        for (path, body) in [
+            ("/v1/txn", r#"{"then":[{"get":"f/a"}]}"#),
+            ("/v1/apply", r#"{"prefix":"f/","prune":true,"validateOnly":true}"#),
+        ] {
+            let (_, problem) = vaylix_testkit::control::call(server, "POST", path, body);
+            assert_eq!(problem["code"], "SRV-037", "{path}: {problem}");
+        }
+        for status in [&["members"][..], &["maintenance", "status"], &["audit", "list", "--local"]] {
+            ctl(&at, status).ok();
+        }
+    });
 
     nodes_without_a_quorum_point_to_recovery(&mut cluster, 1 - leader);
 }

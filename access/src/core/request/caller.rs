@@ -17,7 +17,7 @@ use super::admission::{Admission, AuthorizedRequest, SessionState};
 use super::operation::OperationRefusal;
 use super::{AuditOperation, AuditedResponse};
 use crate::core::activity::subject::{Subject, first_keys};
-use crate::core::execute::payload;
+use crate::core::execute::{payload, read_error};
 use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
 use crate::core::latency::RequestClass;
 use crate::core::limits::READ_CONFIRMATION_TIMEOUT;
@@ -141,22 +141,36 @@ impl Caller {
     }
 
     /// Waits until this node has applied every acknowledged write, so that the later reads of this request are
-    /// current. Returns `false` if no leader confirms that: a follower then shows what it has, which may be stale,
-    /// and a leader or former leader refuses reads of keys.
-    /// With `--read-consistency local`, it returns `true` at once.
-    pub fn confirm_reads(&mut self) -> BoxFuture<'_, bool> {
+    /// current. With `--read-consistency local`, it succeeds at once.
+    ///
+    /// # Errors
+    /// `SRV-036` if no leader confirms that, `SRV-005` if the node serves no reads. If the request goes on all the
+    /// same, it reads what the node has, which may be stale.
+    pub fn confirm_reads(&mut self) -> BoxFuture<'_, Result<(), ErrorReply>> {
         Box::pin(async move {
             if self.gateway.server_info.local_reads {
-                return true;
+                return Ok(());
             }
             let node = &self.gateway.node;
-            // A leader that is merely busy must not return stale data. One without a quorum fails by itself.
+            // A leader that is merely busy must not fail the read. One without a quorum fails by itself.
             let time_max = if node.is_leader() { Duration::MAX } else { READ_CONFIRMATION_TIMEOUT };
-            let confirmed = timeout(time_max, read_across_elections(node)).await.ok().and_then(Result::ok);
-            let is_confirmed = confirmed.is_some();
-            let view = confirmed.or_else(|| node.try_read(Consistency::LinearizableOnLeader));
-            self.client.read_time_ms = view.map(|view| view.now_ms);
-            is_confirmed
+            let confirmed = timeout(time_max, read_across_elections(node)).await;
+            let error = match confirmed.unwrap_or(Err(ReadError::Unconfirmed)) {
+                Ok(view) => {
+                    self.client.read_time_ms = Some(view.now_ms);
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+
+            self.client.read_time_ms = node.try_read(Consistency::Stale).map(|view| view.now_ms);
+            Err(match error {
+                ReadError::Quarantined | ReadError::Removed | ReadError::Closed => read_error(error),
+                ReadError::NotLeader { .. }
+                | ReadError::Unconfirmed
+                | ReadError::Stalled
+                | ReadError::Paused => errors::unconfirmed(),
+            })
         })
     }
 
