@@ -95,7 +95,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub disable_compression: bool,
     /// Consistency of reads on a follower: local (may be stale) or linearizable. By default, reads are
-    /// linearizable, and fall back to local with a warning if no node confirms them [env: VAYLIX_CONSISTENCY]
+    /// linearizable if the server supports that [env: VAYLIX_CONSISTENCY]
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
     /// Output format for name-value responses; jsonl also prints `range` results as one JSON object per key
