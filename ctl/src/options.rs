@@ -529,9 +529,9 @@ pub(crate) struct KeyChoice {
     /// Continue from the cursor printed by a previous listing
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub(crate) after: String,
-    /// Maximum number of keys
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) limit: u64,
+    /// Maximum number of keys [default: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) limit: Option<u64>,
     /// Include values in the output
     #[arg(long)]
     pub(crate) values: bool,
@@ -1093,9 +1093,9 @@ pub(crate) enum AuditVerb {
         /// Continue from the position printed by a previous listing
         #[arg(long, value_name = "POSITION", conflicts_with_all = ["local", "after"])]
         from: Option<String>,
-        /// Maximum number of events
-        #[arg(long, value_name = "N", default_value_t = 100)]
-        limit: u64,
+        /// Maximum number of events [default: all]
+        #[arg(long, value_name = "N")]
+        limit: Option<u64>,
         /// Start time: a timestamp (2026-01-31T08:00:00Z), a UTC date (2026-01-31) or a duration ago (1h)
         #[arg(long, value_name = "TIME", value_parser = crate::render::time::parse)]
         since: Option<u64>,

@@ -41,10 +41,11 @@ pub(super) async fn run(mut session: Session, verb: &AuditVerb) -> Result<(), Er
         AuditVerb::List { local, after, from, limit, since, until, filter } => {
             let (since_ms, until_ms) = (since.unwrap_or(0), until.unwrap_or(0));
             let filter = AuditFilter { since_ms, until_ms, ..to_proto(filter) };
+            let limit = limit.unwrap_or(u64::MAX);
             match *after {
-                None if !local => list(session, from.clone().unwrap_or_default(), *limit, filter).await,
+                None if !local => list(session, from.clone().unwrap_or_default(), limit, filter).await,
                 after => {
-                    list_local(&mut session, after.unwrap_or(0), *limit, filter).await?;
+                    list_local(&mut session, after.unwrap_or(0), limit, filter).await?;
                     if *local { Ok(()) } else { remark_on_other_nodes(&mut session).await }
                 }
             }

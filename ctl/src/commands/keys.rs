@@ -92,7 +92,7 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
         prefixes::check_history(&mut session, &choice.prefix).await?;
     }
     let mut all = ListKeysResponse { next_token: choice.after.clone(), ..Default::default() };
-    let mut left = choice.limit;
+    let mut left = choice.limit.unwrap_or(u64::MAX);
     let mut revisions = BTreeSet::new();
     loop {
         let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);

@@ -28,7 +28,11 @@ pub(super) async fn show(mut session: Session, prefix: Option<&str>) -> Result<(
         ))?;
     }
     if answer.truncated {
-        print_status("note: there are too many prefixes or users, so the smallest are left out")?;
+        return Err(Error::Local(
+            "the list is incomplete: there are too many prefixes or users, so the smallest are left out; \
+             `vaylixctl usage --prefix` measures any prefix"
+                .to_owned(),
+        ));
     }
     check_complete(&answer.missing)
 }

@@ -477,7 +477,7 @@ fn keys_are_listed_up_to_a_limit_and_continued() {
     assert_eq!(names(&["--glob", "?:1"]), ["a:1"]);
     assert_eq!(names(&["--prefix", "none"]), [""; 0]);
     assert_eq!(names(&["--prefix", "n:", "--limit", "10000"]).len(), 1500);
-    assert_eq!(names(&[]).len(), 100);
+    assert_eq!(names(&["--prefix", "n:"]).len(), 1500);
     let listed = ctl(&at, &["key", "list", "--prefix", "n:", "--limit", "1"]);
     assert!(listed.stderr.contains("continue with --after '=n:0000'"), "{listed:?}");
     assert_eq!(listed.ok(), "KEY     VERSION  SIZE  ENDS\nn:0000  1        5 B   -\n");

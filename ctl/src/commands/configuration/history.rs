@@ -28,9 +28,10 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
         reveal: choice.shown.reveal,
         keys_only: choice.shown.keys_only,
     };
+    let limit = choice.limit.unwrap_or(u64::MAX);
     let mut all = ListHistoryResponse::default();
     loop {
-        let left = choice.limit.saturating_sub(all.changes.len() as u64);
+        let left = limit.saturating_sub(all.changes.len() as u64);
         let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);
         request.page = Some(PageRequest { size, token: all.next_token });
         let page = session.client.call(Kind::READ, request.clone()).await?;
@@ -43,7 +44,7 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
             all.changes.truncate(end);
             all.next_token.clear();
         }
-        if all.next_token.is_empty() || all.changes.len() as u64 >= choice.limit {
+        if all.next_token.is_empty() || all.changes.len() as u64 >= limit {
             break;
         }
     }

@@ -151,9 +151,9 @@ pub(crate) struct History {
     /// Show only changes made in this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) revision: Option<u64>,
-    /// Maximum number of changes
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(super) limit: u64,
+    /// Maximum number of changes [default: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) limit: Option<u64>,
     #[command(flatten)]
     pub(super) shown: Shown,
 }
