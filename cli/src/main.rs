@@ -9,6 +9,7 @@ mod input;
 mod oneshot;
 mod options;
 mod output;
+mod pages;
 mod pipeline;
 mod reads;
 mod render;

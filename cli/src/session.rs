@@ -17,6 +17,7 @@ use vaylix_settings::Secret;
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::output::{Log, print, print_error, warn};
+use crate::pages::whole_answer;
 use crate::pipeline::{Pipeline, is_plain_read};
 use crate::reads::{DefaultReads, is_under_lock};
 use crate::render::Renderer;
@@ -359,7 +360,7 @@ impl Session {
     /// # Errors
     /// When the connection failed.
     pub(crate) fn call(&mut self, command: &Command) -> Result<Answer, Error> {
-        let answer = self.send_with_current_password(command)?;
+        let answer = whole_answer(command, |command| self.send_with_current_password(command))?;
         if command.rules().class == Class::Read && answer.outcome() == Outcome::Done {
             self.warn_unless_ready()?;
         }

@@ -8,5 +8,6 @@ mod cluster;
 mod configuration;
 mod mock_server;
 mod output;
+mod pages;
 mod process;
 mod startup;
