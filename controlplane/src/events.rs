@@ -137,9 +137,12 @@ fn sequence_of(id: &str, node: &str) -> Result<u64> {
 /// resumes.
 pub(crate) async fn keys(auth: RequestAuth, request: WatchRequest) -> Result<Response> {
     let messages = watch::messages(auth, request).await?;
-    let events =
-        messages.map(|message| message.map(|message| event(&message.kind, &message.token, &message)));
-    Ok(response(stream::ahead(events)))
+    let events = messages.map(|message| {
+        let (message, held) = message?;
+        Ok((event(&message.kind, &message.token, &message), held))
+    });
+    // The body is charged for an event from when the listener takes it.
+    Ok(response(stream::ahead(events).map(|event| event.map(|(event, _held)| event))))
 }
 
 /// A response with these events. Their error becomes the event `end`.

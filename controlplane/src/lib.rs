@@ -60,6 +60,7 @@ mod query;
 mod recent_delays;
 mod request_metrics;
 mod request_timeout;
+mod room;
 mod server;
 mod service;
 mod settings;

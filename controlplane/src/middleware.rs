@@ -38,6 +38,7 @@ use crate::limits::{
 use crate::permits::{PermitSlot, Permits};
 use crate::request_metrics::Protocol;
 use crate::request_timeout::unless_stalled;
+use crate::room;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Marks a read that no leader has confirmed.
@@ -235,6 +236,11 @@ impl Middleware {
         };
         let answer = unless_stalled(route.time_max, requested_timeout, progress, answer).await;
         let Ok(mut response) = answer.ok_or_else(|| ApiError::deadline_exceeded(route.may_change))??;
+        if let Some(user) = slot.user()
+            && let Some(gateway) = self.lifecycle.gateway()
+        {
+            response = room::charged(response, &gateway, user, route.may_change)?;
+        }
         for line in set_cookie_headers.lock().drain(..) {
             response.headers_mut().append(header::SET_COOKIE, line);
         }

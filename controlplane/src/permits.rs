@@ -63,7 +63,7 @@ pub(crate) struct PermitSlot {
 #[derive(Default)]
 struct Held {
     permit: Option<Permit>,
-    has_user: bool,
+    user: Option<User>,
 }
 
 impl PermitSlot {
@@ -91,12 +91,12 @@ impl PermitSlot {
             ))
         })?;
         let mut held = self.held.lock();
-        if !held.has_user {
+        if held.user.is_none() {
             let limit =
                 if claim.is_administrator { &self.permits.administrators } else { &self.permits.users };
             let permit = limit.acquire(claim.user).ok().or_else(|| limit.borrow(claim.user, &self.place));
             let permit = permit.ok_or_else(ApiError::busy)?;
-            *held = Held { permit: Some(permit), has_user: true };
+            *held = Held { permit: Some(permit), user: Some(claim.user) };
         }
         Ok(())
     }
@@ -108,8 +108,13 @@ impl PermitSlot {
         is_console: bool,
     ) -> Result<()> {
         let permit = self.permits.streams.acquire(kind, identity.user().clone(), is_console)?;
-        *self.held.lock() = Held { permit: Some(permit), has_user: true };
+        *self.held.lock() = Held { permit: Some(permit), user: Some(claim_of(identity).user) };
         Ok(())
+    }
+
+    /// The user of the request, once it has logged in.
+    pub(crate) fn user(&self) -> Option<User> {
+        self.held.lock().user
     }
 
     /// Takes the permit out, for the body of the response.

@@ -15,7 +15,7 @@ use vaylix_http::grpc;
 use crate::documents::Search;
 use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX, STREAM_WINDOW_BYTES};
 use crate::outgoing::Form;
-use crate::room::{Room, Taken, Use};
+use crate::room::{Room, Taken};
 use crate::status::{Code, Result, Status};
 
 /// A message that a client sends.
@@ -182,7 +182,7 @@ impl Incoming {
         let len = self.announced_len().unwrap_or(usize::MAX).min(grpc::PREFIX_LEN + self.bytes_max);
         let unread_bytes = len.saturating_sub(self.buffer.len()).min(STREAM_WINDOW_BYTES as usize);
 
-        let room = self.room.for_message(Use::Request, len);
+        let room = self.room.for_request(len);
         let admitted = self.room.connection.rooms.backlog.wait(unread_bytes, room).await;
         self.permit = admitted.ok_or(Status::TOO_MANY_REQUESTS)?;
         Ok(())

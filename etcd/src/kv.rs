@@ -2,16 +2,19 @@
 
 use prost::Message;
 use vaylix_access::Work;
-use vaylix_access::etcd::{self, Answer, Change, KeyValue, Step, Txn};
+use vaylix_access::etcd::{self, Answer, Change, Content, KeyValue, Step, Txn};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
 use vaylix_etcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use vaylix_etcd_proto::mvccpb;
+use vaylix_fairness::HeldRoom;
 
 use crate::checks;
+use crate::limits::{PIECE_BYTES, UNRESERVED_KEYS_MAX, WRITE_RESPONSE_BYTES_MAX};
 use crate::listing::{Listed, Transacted};
+use crate::outgoing::Written;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
@@ -24,10 +27,10 @@ pub(crate) async fn range(request: &mut Request, message: RangeRequest) -> Resul
     Ok(Listed { header: request.header(revision), listing })
 }
 
-pub(crate) async fn put(request: &mut Request, message: PutRequest) -> Result<PutResponse> {
+pub(crate) async fn put(request: &mut Request, message: PutRequest) -> Result<Written<PutResponse>> {
     let len = message.encoded_len();
     match write_one(request, checks::put(message)?, len).await? {
-        Some(Response::ResponsePut(response)) => Ok(response),
+        (Some(Response::ResponsePut(response)), reserved) => Ok(Written { response, reserved }),
         _ => Err(unexpected()),
     }
 }
@@ -35,10 +38,10 @@ pub(crate) async fn put(request: &mut Request, message: PutRequest) -> Result<Pu
 pub(crate) async fn delete_range(
     request: &mut Request,
     message: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse> {
+) -> Result<Written<DeleteRangeResponse>> {
     let len = message.encoded_len();
     match write_one(request, checks::delete(message)?, len).await? {
-        Some(Response::ResponseDeleteRange(response)) => Ok(response),
+        (Some(Response::ResponseDeleteRange(response)), reserved) => Ok(Written { response, reserved }),
         _ => Err(unexpected()),
     }
 }
@@ -47,17 +50,21 @@ pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<Tr
     let len = message.encoded_len();
     let is_serializable = checks::is_serializable(&message);
     let txn = checks::txn(message, request.origin.shared.settings.branch_len_max)?;
-    let has_written = txn.writes();
-    let (answer, revision) = if has_written {
-        write(request, txn, len).await?
-    } else {
-        let charge = request.caller.await_limit(Work::Txn(&txn)).await?;
-        let (answer, revision) = request.read(txn, is_serializable).await?;
-        charge.add_bytes(|| returned_bytes(&answer));
-        (answer, revision)
-    };
-    match response(answer, request.header(revision)) {
-        Some(Response::ResponseTxn(response)) => Ok(Transacted { response, has_written }),
+    if txn.writes() {
+        let (answer, revision, reserved) = write(request, txn, len).await?;
+        let response = txn_response(answer, request.header(revision))?;
+        return Ok(Transacted::Written(Written { response, reserved }));
+    }
+
+    let charge = request.caller.await_limit(Work::Txn(&txn)).await?;
+    let ((answer, listings), revision) = request.list_txn(txn, is_serializable).await?;
+    charge.add_bytes(|| listings.iter().map(|listing| listing.bytes).sum());
+    Ok(Transacted::Read(txn_response(answer, request.header(revision))?, listings))
+}
+
+fn txn_response(answer: Answer, header: Option<ResponseHeader>) -> Result<TxnResponse> {
+    match response(answer, header) {
+        Some(Response::ResponseTxn(response)) => Ok(response),
         _ => Err(unexpected()),
     }
 }
@@ -98,17 +105,49 @@ pub(crate) fn bytes_of(keys: &[KeyValue]) -> usize {
     keys.iter().map(|found| found.key.len() + found.value.len()).sum()
 }
 
-/// Executes the transaction of a request of `len` bytes.
-async fn write(request: &mut Request, txn: Txn, len: usize) -> Result<(Answer, u64)> {
+/// Executes the transaction of a request of `len` bytes. Returns the answer, its revision, and its room.
+async fn write(request: &mut Request, txn: Txn, len: usize) -> Result<(Answer, u64, HeldRoom)> {
     if len > request.origin.shared.request_bytes_max {
         return Err(Status::TOO_LARGE);
     }
-    change(request, Change::Txn(txn)).await
+    let reserved = reserve_room(request, &txn).await?;
+    let (answer, revision) = change(request, Change::Txn(txn)).await?;
+    Ok((answer, revision, reserved))
 }
 
-async fn write_one(request: &mut Request, step: Step, len: usize) -> Result<Option<Response>> {
-    let (answer, revision) = write(request, Txn::of(step), len).await?;
-    Ok(only(request, answer, revision))
+/// Waits for the room of the response to a write.
+async fn reserve_room(request: &Request, txn: &Txn) -> Result<HeldRoom> {
+    let keys_max = txn.steps().map(returned_keys_max).fold(0, u64::saturating_add);
+    if keys_max == 0 {
+        return Ok(HeldRoom::default());
+    }
+    let shared = &request.origin.shared;
+    let room = shared.gateway.response_room();
+    let user = request.user();
+    // The estimate may have to wait for the state. Kubernetes and locks return a key or two with each write.
+    if keys_max <= UNRESERVED_KEYS_MAX && room.page_bytes_max(user) >= PIECE_BYTES {
+        return Ok(HeldRoom::default());
+    }
+    let bytes = shared.etcd.expected_bytes(txn).await?;
+    Ok(Box::pin(room.reserve(user, bytes.min(WRITE_RESPONSE_BYTES_MAX))).await)
+}
+
+/// How many keys a step can return, without the steps that are nested in it.
+fn returned_keys_max(step: &Step) -> u64 {
+    match step {
+        Step::Range(range) if range.content == Content::Count => 0,
+        Step::Range(range) if range.span.is_one() => 1,
+        Step::Range(range) if range.limit > 0 => range.limit,
+        Step::Delete { span, returns_previous: true } if span.is_one() => 1,
+        Step::Range(_) | Step::Delete { returns_previous: true, .. } => u64::MAX,
+        Step::Put(put) => u64::from(put.returns_previous),
+        Step::Delete { .. } | Step::Txn(_) => 0,
+    }
+}
+
+async fn write_one(request: &mut Request, step: Step, len: usize) -> Result<(Option<Response>, HeldRoom)> {
+    let (answer, revision, reserved) = write(request, Txn::of(step), len).await?;
+    Ok((only(request, answer, revision), reserved))
 }
 
 /// The response to the one step of a transaction.

@@ -14,11 +14,17 @@ pub(crate) const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
 /// A message of a client without a login. That of a stream may have two keys more.
 pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// A message above this size waits for room among such messages of its user.
-pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
+/// A message above this size needs room among such messages of its user.
+pub(crate) const LARGE_MESSAGE_BYTES: usize = vaylix_fairness::SMALL_RESPONSE_BYTES;
 
-/// A response up to this size needs no room.
-pub(crate) const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
+/// The listener has too many calls to leave all smaller responses uncharged. It leaves those up to this size.
+pub(crate) const UNCHARGED_RESPONSE_BYTES: usize = 4 * 1024;
+
+/// The longest response to a write, which the state enforces.
+pub(crate) const WRITE_RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// While its user has room to spare, a write that returns at most so many keys reserves none.
+pub(crate) const UNRESERVED_KEYS_MAX: u64 = 4;
 
 /// A longer response to a Range is encoded in pieces of about this size.
 pub(crate) const WHOLE_LISTING_BYTES_MAX: usize = 1024 * 1024;
@@ -37,6 +43,9 @@ pub(crate) const SLICES_MAX: usize = 16;
 pub(crate) const ROOM_WAIT_MAX: Duration = Duration::from_millis(500);
 /// For how long the responses of a connection skip that wait after it was in vain.
 pub(crate) const ROOM_WAIT_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long a listing waits for the room of its list of keys, before it is refused.
+pub(crate) const LISTING_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How often a long listing checks whether the node is short of memory, and how long it may then wait for room.
 pub(crate) const MEMORY_POLL: Duration = Duration::from_millis(250);

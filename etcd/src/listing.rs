@@ -11,17 +11,14 @@ use tokio::time::{sleep, timeout};
 use vaylix_access::BoxFuture;
 use vaylix_access::etcd::Listing;
 use vaylix_etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp, TxnResponse, response_op};
-use vaylix_etcd_proto::mvccpb::KeyValue;
+use vaylix_fairness::{HeldRoom, Need};
 
 use crate::kv::key_value;
-use crate::limits::{MEMORY_POLL, WHOLE_LISTING_BYTES_MAX};
-use crate::outgoing::{Form, Outgoing, Respond};
-use crate::pieces::{KVS, piece};
-use crate::room::{Room, Taken, Use};
+use crate::limits::{LISTING_WAIT_MAX, MEMORY_POLL, UNCHARGED_RESPONSE_BYTES, WHOLE_LISTING_BYTES_MAX};
+use crate::outgoing::{Form, Outgoing, Respond, Written};
+use crate::pieces::{KVS, piece, txn_len};
+use crate::room::Room;
 use crate::status::{Code, Result, Status};
-
-/// A read copies a value up to this size, and shares a longer one with the store.
-const COPIED_VALUE_BYTES_MAX: usize = 1024;
 
 /// The keys of a Range, and the header of its response.
 pub(crate) struct Listed {
@@ -35,14 +32,13 @@ impl Respond for Listed {
         let (more, count) = (listing.has_more, listing.count.cast_signed());
         let head = RangeResponse { header, kvs: Vec::new(), more, count };
         if listing.bytes <= WHOLE_LISTING_BYTES_MAX
-            && let Ok(taken) = room.try_for_response(listing.bytes)
+            && let Some(held) = room.try_for_response(listing.bytes)
         {
             let response = RangeResponse { kvs: listing.keys_from(0).map(key_value).collect(), ..head };
-            return form.answer_whole(&room, &response, response.encoded_len(), taken);
+            return form.answer_whole(&room, &response, response.encoded_len(), held);
         }
 
-        let size =
-            Size { own_bytes: listing.keys_from(0).len() * size_of::<usize>(), shared_bytes: listing.bytes };
+        let size = Size { own_bytes: own_bytes(&listing), shared_bytes: listing.bytes };
         let response = in_pieces(form, room, size, move |outgoing| {
             Box::pin(async move {
                 if outgoing.is_grpc() {
@@ -51,7 +47,7 @@ impl Respond for Listed {
                 outgoing.write_list(&head, KVS, |first| listing.keys_from(first).map(key_value)).await
             })
         });
-        Ok(Box::pin(response).await)
+        Box::pin(response).await
     }
 }
 
@@ -68,46 +64,59 @@ async fn encoded_len(listing: &Listing) -> usize {
 }
 
 /// The response to a transaction.
-pub(crate) struct Transacted {
-    pub(crate) response: TxnResponse,
-    /// The values that a write returns may have left the store.
-    pub(crate) has_written: bool,
+pub(crate) enum Transacted {
+    Written(Written<TxnResponse>),
+    /// The ranges of the response have no keys. Those are in the listings, in the order of the steps.
+    Read(TxnResponse, Vec<Listing>),
 }
 
 impl Respond for Transacted {
     async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
-        let Self { response, has_written } = self;
-        if has_written {
-            return response.respond(form, room).await;
-        }
-        let len = response.encoded_len();
-        if !room.is_huge(len)
-            && let Ok(taken) = room.try_for_response(len)
+        let (mut response, listings) = match self {
+            Self::Written(written) => return written.respond(form, room).await,
+            Self::Read(response, listings) => (response, listings),
+        };
+        let bytes = response.encoded_len() + listings.iter().map(|listing| listing.bytes).sum::<usize>();
+        if bytes <= WHOLE_LISTING_BYTES_MAX
+            && let Some(held) = room.try_for_response(bytes)
         {
-            return form.answer_whole(&room, &response, len, taken);
+            add_keys(&mut response, &mut listings.iter());
+            return form.answer_whole(&room, &response, response.encoded_len(), held);
         }
 
-        let size = Size { own_bytes: own_bytes(&response), shared_bytes: len };
+        let of_step = |listing| size_of::<ResponseOp>() + own_bytes(listing);
+        let size = Size { own_bytes: listings.iter().map(of_step).sum(), shared_bytes: bytes };
         let response = in_pieces(form, room, size, move |outgoing| {
             Box::pin(async move {
-                outgoing.write_prefix(len).await?;
-                outgoing.write_txn(&response).await
+                let mut measured = Vec::with_capacity(listings.len());
+                for listing in listings {
+                    // JSON has no lengths.
+                    let len = if outgoing.is_grpc() { encoded_len(&listing).await } else { 0 };
+                    measured.push((listing, len));
+                }
+                outgoing.write_prefix(txn_len(&response, &mut measured.iter())).await?;
+                outgoing.write_txn(&response, &mut measured.iter()).await
             })
         });
-        Ok(Box::pin(response).await)
+        Box::pin(response).await
     }
 }
 
-/// The memory that the response to a read does not share with the store.
-fn own_bytes(txn: &TxnResponse) -> usize {
-    let of_key =
-        |kv: &KeyValue| size_of::<KeyValue>() + kv.key.len() + kv.value.len().min(COPIED_VALUE_BYTES_MAX);
-    let of_step = |step: &ResponseOp| match &step.response {
-        Some(response_op::Response::ResponseRange(range)) => range.kvs.iter().map(of_key).sum(),
-        Some(response_op::Response::ResponseTxn(inner)) => own_bytes(inner),
-        _ => 0,
-    };
-    txn.responses.iter().map(|step| size_of::<ResponseOp>() + of_step(step)).sum()
+/// Gives each range of a transaction the keys of the next listing.
+fn add_keys(txn: &mut TxnResponse, listings: &mut std::slice::Iter<'_, Listing>) {
+    for step in &mut txn.responses {
+        if let Some(response_op::Response::ResponseTxn(inner)) = &mut step.response {
+            add_keys(inner, listings);
+        } else if let Some(response_op::Response::ResponseRange(range)) = &mut step.response {
+            let listing = listings.next().expect("each range has a listing");
+            range.kvs = listing.keys_from(0).map(key_value).collect();
+        }
+    }
+}
+
+/// The memory that a listing does not share with the store: a reference to each key.
+fn own_bytes(listing: &Listing) -> usize {
+    size_of::<Listing>() + listing.keys_from(0).len() * size_of::<usize>()
 }
 
 /// The memory of a response that is not encoded yet.
@@ -121,15 +130,23 @@ async fn in_pieces(
     room: Room,
     Size { own_bytes, shared_bytes }: Size,
     write: impl FnOnce(&Outgoing) -> BoxFuture<'_, Result<()>> + Send + 'static,
-) -> Response<Body> {
+) -> Result<Response<Body>> {
     let is_long = shared_bytes > WHOLE_LISTING_BYTES_MAX;
+    // One listing leaves room for others, however long it is.
+    let shared_bytes = shared_bytes.min(room.responses().share_bytes() / 2);
     let mut of_values = None;
     if is_long && room.shared.gateway.is_memory_short() {
-        of_values = room.for_message(Use::HugeResponse, shared_bytes).await;
+        of_values = Some(room.responses().reserve(room.user, shared_bytes).await);
     }
-    let of_keys = room.for_message(Use::Keys, own_bytes).await;
 
-    form.answer_from_task(room, move |outgoing| {
+    // A read of many keys still has its turn, so only a few long lists wait here.
+    let mut of_keys = HeldRoom::default();
+    if own_bytes > UNCHARGED_RESPONSE_BYTES {
+        let taken = room.responses().take(room.user, own_bytes, Need::Required);
+        of_keys = timeout(LISTING_WAIT_MAX, taken).await.map_err(|_| Status::TOO_MANY_REQUESTS)?;
+    }
+
+    Ok(form.answer_from_task(room, move |outgoing| {
         Box::pin(async move {
             let _of_keys = of_keys;
             tokio::select! {
@@ -137,20 +154,20 @@ async fn in_pieces(
                 lack = keep_values(&outgoing.room, shared_bytes, of_values), if is_long => Err(lack),
             }
         })
-    })
+    }))
 }
 
 /// Holds room for values of so many bytes once the node is short of memory. Returns only if there is none.
-async fn keep_values(room: &Room, bytes: usize, mut taken: Option<Taken>) -> Status {
+async fn keep_values(room: &Room, bytes: usize, mut taken: Option<HeldRoom>) -> Status {
     while taken.is_none() {
         sleep(MEMORY_POLL).await;
         if room.shared.gateway.is_memory_short() {
-            let Ok(granted) = timeout(MEMORY_POLL, room.for_message(Use::HugeResponse, bytes)).await else {
+            let Ok(granted) = timeout(MEMORY_POLL, room.responses().reserve(room.user, bytes)).await else {
                 let reason =
                     "this node is short of memory, and its clients are reading too many long responses";
                 return Status::own(Code::Unavailable, reason);
             };
-            taken = granted;
+            taken = Some(granted);
         }
     }
     std::future::pending().await

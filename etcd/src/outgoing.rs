@@ -11,10 +11,11 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
 use vaylix_access::BoxFuture;
-use vaylix_http::grpc;
+use vaylix_fairness::HeldRoom;
+use vaylix_http::{grpc, holding};
 
-use crate::limits::{SLICE_BYTES, SLICES_MAX};
-use crate::room::{Full, Grant, Room, Taken, Use};
+use crate::limits::{LARGE_MESSAGE_BYTES, SLICE_BYTES, SLICES_MAX};
+use crate::room::{Grant, Room};
 use crate::status::{Code, Result, Status};
 
 /// The header, or metadata of gRPC, with the [reason](Status::reason) of a refusal. Clients match etcd's
@@ -45,17 +46,32 @@ pub(crate) trait Respond {
 impl<T: Reply> Respond for T {
     async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
         let len = self.encoded_len();
-        let taken = if room.is_huge(len) {
-            Ok(Box::pin(room.for_message(Use::HugeResponse, len)).await)
-        } else {
-            room.try_for_response(len)
-        };
-        match taken {
-            Ok(taken) => form.answer_whole(&room, &self, len, taken),
-            Err(Full) => Ok(form.answer_from_task(room, move |outgoing| {
-                Box::pin(async move { outgoing.write(len, || form.encode(&self, len, false)).await })
-            })),
+        if len > LARGE_MESSAGE_BYTES {
+            let held = room.responses().admit(room.user, len).map_err(|_| Status::TOO_MANY_REQUESTS)?;
+            return form.answer_whole(&room, &self, len, held);
         }
+        form.answer_small(room, self, len)
+    }
+}
+
+/// The response to a write, which cannot be refused.
+pub(crate) struct Written<T> {
+    pub(crate) response: T,
+    /// The room that the write has waited for.
+    pub(crate) reserved: HeldRoom,
+}
+
+impl<T: Reply> Respond for Written<T> {
+    async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
+        let Self { response, reserved } = self;
+        let len = response.encoded_len();
+        if len > LARGE_MESSAGE_BYTES {
+            let held = room.responses().charge(room.user, len);
+            drop(reserved);
+            return form.answer_whole(&room, &response, len, held);
+        }
+        drop(reserved);
+        form.answer_small(room, response, len)
     }
 }
 
@@ -81,10 +97,20 @@ impl Form {
         room: &Room,
         message: &impl Reply,
         len: usize,
-        taken: Option<Taken>,
+        held: HeldRoom,
     ) -> Result<Response<Body>> {
         room.count_sent(len);
-        Ok(self.answer(holding(taken, self.encode(message, len, false)?)))
+        Ok(self.answer(charged(held, self.encode(message, len, false)?)))
+    }
+
+    /// The same for a message that is no longer than a slice. Without room, it is encoded when its client reads.
+    fn answer_small(self, room: Room, message: impl Reply, len: usize) -> Result<Response<Body>> {
+        if let Some(held) = room.try_for_response(len) {
+            return self.answer_whole(&room, &message, len, held);
+        }
+        Ok(self.answer_from_task(room, move |outgoing| {
+            Box::pin(async move { outgoing.write(len, || self.encode(&message, len, false)).await })
+        }))
     }
 
     /// The response with one message, which a task writes while the client reads it. An error breaks it off.
@@ -189,21 +215,21 @@ impl Outgoing {
         loop {
             let place = self.sender.reserve().await.map_err(|_| Status::STOPPED)?;
             let grant = match self.room.try_for_response(len) {
-                Ok(taken) => Grant::Whole(taken),
-                Err(Full) => Box::pin(self.room.for_response(len)).await,
+                Some(held) => Grant::Whole(held),
+                None => Box::pin(self.room.for_response(len)).await,
             };
 
             let mut bytes = encode()?;
             let slice_len = bytes.len().div_ceil(len.div_ceil(SLICE_BYTES).clamp(1, SLICES_MAX));
             bytes.advance(sent_len);
             match grant {
-                Grant::Whole(taken) => {
-                    place.send(Ok(holding(taken, bytes)));
+                Grant::Whole(held) => {
+                    place.send(Ok(charged(held, bytes)));
                     return Ok(());
                 }
                 Grant::Slice(permit) => {
                     let slice = Bytes::copy_from_slice(&bytes[..slice_len.min(bytes.len())]);
-                    place.send(Ok(holding(Some(permit), slice)));
+                    place.send(Ok(holding(permit, slice)));
                     if bytes.len() <= slice_len {
                         return Ok(());
                     }
@@ -215,11 +241,11 @@ impl Outgoing {
 
     /// As [`write`](Self::write), if that takes no waiting. Returns whether it has sent the bytes.
     pub(crate) fn try_write(&self, len: usize, encode: impl FnOnce() -> Result<Bytes>) -> Result<bool> {
-        let (Ok(place), Ok(taken)) = (self.sender.try_reserve(), self.room.try_for_response(len)) else {
+        let (Ok(place), Some(held)) = (self.sender.try_reserve(), self.room.try_for_response(len)) else {
             return Ok(false);
         };
         self.room.count_sent(len);
-        place.send(Ok(holding(taken, encode()?)));
+        place.send(Ok(charged(held, encode()?)));
         Ok(true)
     }
 
@@ -240,23 +266,13 @@ impl Outgoing {
     }
 }
 
-fn holding(room: Option<impl Send + 'static>, bytes: Bytes) -> Bytes {
-    match room {
-        Some(room) => Bytes::from_owner(Large { bytes, _room: room }),
-        None => bytes,
+/// Bytes that hold their room until they have been sent. In JSON they are longer than expected.
+fn charged(mut held: HeldRoom, bytes: Bytes) -> Bytes {
+    if held.bytes() == 0 {
+        return bytes;
     }
-}
-
-/// A message that holds its room until it has been sent.
-struct Large<R> {
-    bytes: Bytes,
-    _room: R,
-}
-
-impl<R> AsRef<[u8]> for Large<R> {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
+    held.raise_to(bytes.len());
+    holding(held, bytes)
 }
 
 pub(crate) fn grpc_status(status: &Status) -> grpc::Status {

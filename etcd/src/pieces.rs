@@ -4,13 +4,16 @@
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{self, WireType};
+use vaylix_access::etcd::{KeyEvent, Listing};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
-use vaylix_etcd_proto::etcdserverpb::{RangeResponse, TxnResponse, WatchResponse};
+use vaylix_etcd_proto::etcdserverpb::{ResponseOp, TxnResponse, WatchResponse};
 use vaylix_http::grpc;
 
+use crate::kv::key_value;
 use crate::limits::PIECE_BYTES;
 use crate::outgoing::{LINE, Outgoing, Reply, internal};
 use crate::status::Result;
+use crate::watch_batch::event;
 
 /// A field of a message, as `rpc.proto` defines it.
 #[derive(Clone, Copy)]
@@ -29,6 +32,11 @@ impl Field {
     /// What these items of the field take in protobuf.
     pub(crate) fn len_of(self, items: &[impl Reply]) -> usize {
         encoding::message::encoded_len_repeated(self.tag, items)
+    }
+
+    /// What a value of `len` bytes takes in protobuf.
+    fn len_with(self, len: usize) -> usize {
+        encoding::key_len(self.tag) + encoding::encoded_len_varint(len as u64) + len
     }
 
     /// In protobuf, what precedes a value of `len` bytes.
@@ -54,16 +62,46 @@ pub(crate) fn piece<T: Reply>(items: impl Iterator<Item = T>) -> Vec<T> {
     piece
 }
 
-impl Outgoing {
-    /// Sends a response with events. A revision can have any number of them.
-    pub(crate) async fn send_events(&self, mut response: WatchResponse) -> Result<()> {
-        let len = response.encoded_len();
-        if !self.room.is_huge(len) {
-            return self.send(&response).await;
+/// The keys of the ranges of a transaction that are not written yet, each with their length in protobuf.
+pub(crate) type Listings<'l> = std::slice::Iter<'l, (Listing, usize)>;
+
+/// The length in protobuf of a transaction whose ranges get their keys from `listings`.
+pub(crate) fn txn_len(txn: &TxnResponse, listings: &mut Listings<'_>) -> usize {
+    let head = TxnResponse { responses: Vec::new(), ..*txn };
+    let of_step = |step| {
+        let (field, len) = content_of(step, listings);
+        RESPONSES.len_with(field.len_with(len))
+    };
+    head.encoded_len() + txn.responses.iter().map(of_step).sum::<usize>()
+}
+
+/// The field of a step of such a transaction, and the length of its value.
+fn content_of(step: &ResponseOp, listings: &mut Listings<'_>) -> (Field, usize) {
+    match &step.response {
+        Some(Response::ResponseTxn(inner)) => (RESPONSE_TXN, txn_len(inner, listings)),
+        Some(Response::ResponseRange(head)) => {
+            let (_, keys_len) = listings.next().expect("each range has a listing");
+            (RESPONSE_RANGE, head.encoded_len() + keys_len)
         }
-        let events = std::mem::take(&mut response.events);
-        self.write_either(&grpc::prefix(len).map_err(internal)?, LINE[0]).await?;
-        Box::pin(self.write_list(&response, EVENTS, |first| events[first..].iter().cloned())).await?;
+        Some(Response::ResponsePut(_) | Response::ResponseDeleteRange(_)) | None => {
+            unreachable!("the transaction only reads")
+        }
+    }
+}
+
+impl Outgoing {
+    /// Sends `head` with these events. A revision can have any number of them.
+    pub(crate) async fn send_events(&self, head: WatchResponse, events: &[KeyEvent]) -> Result<()> {
+        if events.len() <= 1 || events.iter().map(KeyEvent::bytes).sum::<usize>() <= PIECE_BYTES {
+            return self.send(&WatchResponse { events: events.iter().map(event).collect(), ..head }).await;
+        }
+
+        // The events share their keys and values with the history.
+        let _held = self.room.responses().charge(self.room.user, size_of_val(events));
+        let events_len: usize = events.iter().map(|one| EVENTS.len_with(event(one).encoded_len())).sum();
+        let prefix = grpc::prefix(head.encoded_len() + events_len).map_err(internal)?;
+        self.write_either(&prefix, LINE[0]).await?;
+        Box::pin(self.write_list(&head, EVENTS, |first| events[first..].iter().map(event))).await?;
         self.write_either(&[], LINE[1]).await
     }
 
@@ -102,31 +140,24 @@ impl Outgoing {
         }
     }
 
-    /// Writes the response to a transaction, without a prefix.
-    pub(crate) async fn write_txn(&self, txn: &TxnResponse) -> Result<()> {
+    /// Writes the response to a transaction that only reads, without a prefix. Its ranges get their keys from `listings`.
+    pub(crate) async fn write_txn(&self, txn: &TxnResponse, listings: &mut Listings<'_>) -> Result<()> {
         if txn.responses.is_empty() {
             return self.write_whole(txn).await;
         }
         self.open_list(&TxnResponse { responses: Vec::new(), ..*txn }, RESPONSES).await?;
         for (position, step) in txn.responses.iter().enumerate() {
-            self.write_either(&RESPONSES.head(step.encoded_len()), if position == 0 { "" } else { "," })
-                .await?;
-            match &step.response {
-                Some(Response::ResponseRange(range)) => {
-                    let head = RangeResponse { kvs: Vec::new(), ..*range };
-                    self.open_step(RESPONSE_RANGE, range.encoded_len()).await?;
-                    self.write_list(&head, KVS, |first| range.kvs[first..].iter().cloned()).await?;
-                    self.write_either(&[], "}").await?;
-                }
-                Some(Response::ResponseTxn(inner)) => {
-                    self.open_step(RESPONSE_TXN, inner.encoded_len()).await?;
-                    Box::pin(self.write_txn(inner)).await?;
-                    self.write_either(&[], "}").await?;
-                }
-                Some(Response::ResponsePut(_) | Response::ResponseDeleteRange(_)) | None => {
-                    self.write_whole(step).await?;
-                }
+            let (field, len) = content_of(step, &mut listings.clone());
+            let separator = if position == 0 { "" } else { "," };
+            self.write_either(&RESPONSES.head(field.len_with(len)), separator).await?;
+            self.open_step(field, len).await?;
+            if let Some(Response::ResponseTxn(inner)) = &step.response {
+                Box::pin(self.write_txn(inner, listings)).await?;
+            } else if let Some(Response::ResponseRange(head)) = &step.response {
+                let (listing, _) = listings.next().expect("each range has a listing");
+                self.write_list(head, KVS, |first| listing.keys_from(first).map(key_value)).await?;
             }
+            self.write_either(&[], "}").await?;
         }
         self.write_either(&[], "]}").await
     }

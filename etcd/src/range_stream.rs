@@ -39,7 +39,7 @@ pub(crate) async fn range_stream(
         // In this order, a client that does not read holds no turn of its user, and only small parts outside of its room.
         outgoing.wait_until_taken().await?;
         let turn = room.for_long_read().await;
-        let has_room = room.try_for_response(STREAM_PART_BYTES).is_ok();
+        let has_room = room.try_for_response(STREAM_PART_BYTES).is_some();
         let bytes_max = if has_room { STREAM_PART_BYTES } else { SLICE_BYTES };
         let keys = request.origin.shared.etcd.next_part(&mut request.caller, &mut parts, bytes_max).await?;
         charge.add_bytes(|| bytes_of(&keys));

@@ -206,19 +206,28 @@ impl Request {
         Ok(claim.user)
     }
 
+    /// Who is charged for the memory of this request.
+    pub(crate) fn user(&self) -> User {
+        let identity = self.caller.client().identity();
+        identity.map_or_else(|| self.origin.stranger(), |identity| User::named(identity.user()))
+    }
+
     pub(crate) fn room(&self) -> Room {
         let Origin { shared, connection, .. } = &self.origin;
-        let identity = self.caller.client().identity();
-        let user = identity.map_or_else(|| self.origin.stranger(), |identity| User::named(identity.user()));
+        let user = self.user();
         let totals = Arc::clone(self.caller.client().totals());
         Room { shared: Arc::clone(shared), connection: Arc::clone(connection), user, totals }
     }
 
     /// Executes the one read of a call.
-    pub(crate) async fn read(&mut self, txn: Txn, is_serializable: bool) -> Result<(Answer, u64)> {
+    pub(crate) async fn list_txn(
+        &mut self,
+        txn: Txn,
+        is_serializable: bool,
+    ) -> Result<((Answer, Vec<Listing>), u64)> {
         let room = self.room();
         let turn = Box::pin(async { self.long_read = room.for_long_read().await });
-        Ok(self.origin.shared.etcd.read(&mut self.caller, txn, is_serializable, turn).await?)
+        Ok(self.origin.shared.etcd.list_txn(&mut self.caller, txn, is_serializable, turn).await?)
     }
 
     /// The same for one range.

@@ -11,7 +11,6 @@ use vaylix_access::etcd::{KeyEvent, Notice, Span, SpanWatches, Subject};
 use vaylix_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use vaylix_etcd_proto::mvccpb::Event;
 
 use crate::incoming::Incoming;
 use crate::limits::{NOTIFY_EVERY, PROGRESS_POLL, VALUE_BYTES_DEFAULT};
@@ -188,15 +187,14 @@ impl Stream<'_> {
     async fn send(&mut self, notice: Notice) -> Result<()> {
         let response = match notice {
             Notice::Events { id, revision, events } => {
-                let mut events: Vec<_> = events.into_iter().map(|one| event(&one)).collect();
-                while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(&events)).flatten() {
-                    let rest = events.split_off(len);
-                    self.outgoing
-                        .send(&WatchResponse { events, fragment: true, ..self.response(id, revision) })
-                        .await?;
-                    events = rest;
+                let mut rest = &events[..];
+                while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(rest)).flatten() {
+                    let head = WatchResponse { fragment: true, ..self.response(id, revision) };
+                    self.outgoing.send_events(head, &rest[..len]).await?;
+                    rest = &rest[len..];
                 }
-                WatchResponse { events, ..self.response(id, revision) }
+                let head = self.response(id, revision);
+                return self.outgoing.send_events(head, rest).await;
             }
             Notice::Progress(revision) => self.response(NO_WATCH, revision),
             Notice::Compacted { id, floor } => {
@@ -206,7 +204,7 @@ impl Stream<'_> {
                 WatchResponse { cancel_reason: Status::DENIED.as_reason(), ..self.ended(id) }
             }
         };
-        self.outgoing.send_events(response).await
+        self.outgoing.send(&response).await
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
@@ -224,10 +222,10 @@ impl Stream<'_> {
 }
 
 /// The number of events in the first fragment; none if they need no fragments.
-fn fragment_len(events: &[Event]) -> Option<usize> {
+fn fragment_len(events: &[KeyEvent]) -> Option<usize> {
     let mut bytes = 0;
-    let is_beyond = |event: &Event| {
-        bytes += event.encoded_len();
+    let is_beyond = |one: &KeyEvent| {
+        bytes += event(one).encoded_len();
         bytes > FRAGMENT_BYTES
     };
     Some(events.iter().position(is_beyond)?.max(1)).filter(|len| *len < events.len())

@@ -103,8 +103,8 @@ pub(crate) async fn answer(
     Ok(match listener.flags.evaluator(&mut caller, set).await?.run(evaluate).await? {
         Ok(message) => {
             charge.add_bytes(|| message.len());
-            let permit = listener.sized_permit(held, connection, &caller, message.len())?;
-            (form.answer(message), Some(permit))
+            let len = message.len();
+            (listener.charged(form.answer(message), &caller, len)?, Some(held))
         }
         Err(failure) => (form.refusal(&failure), None),
     })

@@ -27,13 +27,11 @@ pub(crate) const PENDING_BODIES_MAX: usize = 4096;
 /// Requests and streams of one connection. A proxy puts those of many providers on one.
 pub(crate) const CALLS_PER_CONNECTION_MAX: u32 = 128;
 
-/// Results of evaluations that have not been sent: all, and those above [`LARGE_RESPONSE_BYTES`].
+/// Results of evaluations that have not been sent.
 pub(crate) const RESPONSES_MAX: usize = 4096;
-pub(crate) const LARGE_RESPONSES_MAX: usize = 128;
-pub(crate) const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// With logins there are fewer responses where the memory limit has less than this for each.
-pub(crate) const MEMORY_PER_RESPONSE_BYTES: u64 = 8 * LARGE_RESPONSE_BYTES as u64;
+pub(crate) const MEMORY_PER_RESPONSE_BYTES: u64 = 8 * vaylix_fairness::SMALL_RESPONSE_BYTES as u64;
 
 /// What one user may have of the streams, and of the responses. All instances of an application are one user.
 pub(crate) const fn share_of(all: usize) -> usize {

@@ -21,8 +21,8 @@ use vaylix_tls::SharedTlsConfig;
 
 use crate::cors::Page;
 use crate::limits::{
-    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, MEMORY_PER_RESPONSE_BYTES, PENDING_BODIES_MAX,
-    RESPONSES_MAX, WARNINGS, share_of,
+    CALLS_PER_CONNECTION_MAX, MEMORY_PER_RESPONSE_BYTES, PENDING_BODIES_MAX, RESPONSES_MAX, WARNINGS,
+    share_of,
 };
 use crate::rpc::{self, Form};
 use crate::{evaluation, health, ofrep, sync};
@@ -64,7 +64,6 @@ pub fn serve(
         bodies: PendingBodies::new(PENDING_BODIES_MAX),
         streams: shared_limit(connections_max),
         responses: shared_limit(gateway.within_memory(RESPONSES_MAX, MEMORY_PER_RESPONSE_BYTES)),
-        large_responses: shared_limit(LARGE_RESPONSES_MAX),
         stopping: stopping.subscribe(),
         warnings: Mutex::new(Bucket::new(WARNINGS, Instant::now())),
     };
@@ -89,10 +88,9 @@ pub(crate) struct Listener {
     pub(crate) token_key: TokenKey,
     origins: Vec<String>,
     pub(crate) bodies: PendingBodies,
-    /// These three count by user.
+    /// Both count by user.
     pub(crate) streams: ShareLimit<Text>,
     pub(crate) responses: ShareLimit<Text>,
-    pub(crate) large_responses: ShareLimit<Text>,
     pub(crate) stopping: watch::Receiver<bool>,
     warnings: Mutex<Bucket>,
 }

@@ -115,11 +115,11 @@ async fn evaluate(
     // The tag is that of the results: they depend on the context and the time too.
     let tag =
         (is_for_all && status.is_success()).then(|| format!("\"{:032x}\"", XxHash3_128::oneshot(&json)));
-    let (mut response, held) = if tag.as_ref().is_some_and(|tag| is_known(&head.headers, tag)) {
-        (without_body(StatusCode::NOT_MODIFIED), held)
+    let mut response = if tag.as_ref().is_some_and(|tag| is_known(&head.headers, tag)) {
+        without_body(StatusCode::NOT_MODIFIED)
     } else {
-        let held = listener.sized_permit(held, connection, &caller, json.len())?;
-        (response(status, json), held)
+        let len = json.len();
+        listener.charged(response(status, json), &caller, len)?
     };
     if let Some(Ok(tag)) = tag.map(HeaderValue::try_from) {
         response.headers_mut().insert(ETAG, tag);

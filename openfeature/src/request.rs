@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use http::{HeaderMap, Response};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
 use vaylix_access::errors::{busy, invalid};
 use vaylix_access::{Caller, ClientContext, claim_of, errors};
-use vaylix_http::{Permit, ShareLimit, bearer_token};
+use vaylix_fairness::{SMALL_RESPONSE_BYTES, User};
+use vaylix_http::{Permit, bearer_token, charged_body};
 use vaylix_proto::{Code, Credential, ErrorReply, Text};
 
-use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
+use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
 use crate::listener::{Connection, Listener};
 
 /// Who asks, and for which set.
@@ -39,12 +40,6 @@ impl Connection {
         let totals = self.totals.get_or_init(|| Arc::clone(client.totals()));
         let claimed = self.place.claim(claim).inspect_err(|_| totals.count_refusal());
         claimed.map_err(|_| busy("too many connections; see --flags-max-connections"))
-    }
-
-    fn response_permit(&self, limit: &ShareLimit<Text>, caller: &Caller) -> Result<Permit, ErrorReply> {
-        let user = owner(caller.client())?;
-        let permit = limit.acquire(user.clone()).ok().or_else(|| limit.borrow(user.clone(), &self.place));
-        permit.ok_or_else(|| busy("too many responses are waiting to be read by clients"))
     }
 }
 
@@ -75,25 +70,27 @@ impl Listener {
         connection: &Connection,
         caller: &Caller,
     ) -> Result<Permit, ErrorReply> {
-        let permit = connection.response_permit(&self.responses, caller);
+        let user = owner(caller.client())?;
+        let borrowed = || self.responses.borrow(user.clone(), &connection.place);
+        let permit = self.responses.acquire(user.clone()).ok().or_else(borrowed);
+        let permit = permit.ok_or_else(|| busy("too many responses are waiting to be read by clients"));
         permit.inspect_err(|_| caller.client().totals().count_refusal())
     }
 
-    /// The permit for a result of `len` bytes, in exchange for that one.
-    pub(crate) fn sized_permit(
+    /// The response with a result of `len` bytes, charged to its user until it has been sent.
+    pub(crate) fn charged(
         &self,
-        held: Permit,
-        connection: &Connection,
+        response: Response<Body>,
         caller: &Caller,
         len: usize,
-    ) -> Result<Permit, ErrorReply> {
-        if len > LARGE_RESPONSE_BYTES {
-            // First, because a connection can borrow only one permit.
-            drop(held);
-            connection.response_permit(&self.large_responses, caller)
-        } else {
-            Ok(held)
+    ) -> Result<Response<Body>, ErrorReply> {
+        if len <= SMALL_RESPONSE_BYTES {
+            return Ok(response);
         }
+        let room = self.gateway.response_room();
+        let user = User::named(owner(caller.client())?);
+        let held = room.admit(user, len).map_err(busy)?;
+        Ok(response.map(|body| charged_body(body, room, user, held)))
     }
 
     /// Logs a request in. The header `Flagd-Selector` wins over the `selector` of the message or the path.

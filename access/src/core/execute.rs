@@ -138,7 +138,19 @@ impl Gateway {
         self.steps_answer_len(admitted.command(), admitted.authorized.answer_bytes_max)
     }
 
-    pub(crate) fn steps_answer_len(&self, command: &Command, answer_bytes_max: usize) -> usize {
+    /// The same for a command that is not authorized yet.
+    #[must_use]
+    pub fn steps_answer_len(&self, command: &Command, answer_bytes_max: usize) -> usize {
+        self.answer_len(command.steps(), answer_bytes_max)
+    }
+
+    /// The same for the commands between MULTI and EXEC.
+    #[must_use]
+    pub fn queue_answer_len(&self, queue: &[Queued], answer_bytes_max: usize) -> usize {
+        self.answer_len(queue.iter().map(|queued| &queued.0.command), answer_bytes_max)
+    }
+
+    fn answer_len<'c>(&self, steps: impl Iterator<Item = &'c Command>, answer_bytes_max: usize) -> usize {
         // The values of a node that is behind say little, and reading them would wait while it loads a snapshot.
         let value_len = |key: &Text| {
             if self.node.is_caught_up() {
@@ -149,11 +161,12 @@ impl Gateway {
         };
         let step_len = |step: &Command| match step {
             Command::Scan { .. } | Command::List => answer_bytes_max,
-            Command::MGet { keys } => keys.len().saturating_mul(self.limits().value_bytes_max),
+            Command::MGet { keys } => keys.iter().map(value_len).sum(),
+            Command::Ping { message: Some(message) } => message.len(),
             Command::Get { key } => value_len(key),
             _ => step.returned_key().map_or(0, value_len),
         };
-        command.steps().map(step_len).fold(0, usize::saturating_add).min(answer_bytes_max)
+        steps.map(step_len).fold(0, usize::saturating_add).min(answer_bytes_max)
     }
 
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
@@ -424,10 +437,19 @@ impl Gateway {
                 let view = self.view_since(arrival, authorized.linearizable).await?;
                 let (pattern, output, after, limit) = (pattern.clone(), *output, after.clone(), *limit);
                 let bytes_max = authorized.answer_bytes_max;
+                let room = self.response_room.clone();
+                let user = vaylix_fairness::current();
                 let read = move || {
-                    let mut budget = ReadBudget::bytes(bytes_max);
                     let root = view.reader.root();
-                    root.range(&pattern, output, after.as_deref(), limit, view.now_ms, &mut budget)
+                    let page = |limit, bytes_max| {
+                        let mut budget = ReadBudget::bytes(bytes_max);
+                        root.range(&pattern, output, after.as_deref(), limit, view.now_ms, &mut budget)
+                    };
+                    match page(limit, bytes_max.min(room.page_bytes_max(user))) {
+                        // Without its first key, paging would make no progress.
+                        Err(Exceeded::Bytes) => page(1, bytes_max),
+                        answer => answer,
+                    }
                 };
                 let answer = self.long_reads.run(read).await?;
                 self.reauthorize(&mut authorized)?;
@@ -604,8 +626,11 @@ pub(super) fn answer_write(
     context.answer(outcome.map(|committed| committed.reply)).at_revision(revision)
 }
 
+/// The message is copied, so that the response does not keep the buffer of its request.
 fn pong(message: Option<&Text>) -> Reply {
-    Reply::Value(message.map_or(Bytes::from_static(b"PONG"), |message| message.clone().into_bytes()))
+    Reply::Value(
+        message.map_or(Bytes::from_static(b"PONG"), |message| Bytes::copy_from_slice(message.as_bytes())),
+    )
 }
 
 /// The error that a client gets when a proposal was not executed.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use vaylix_consensus::{BoxFuture, Node, ProposeError, Status, host};
 use vaylix_engine::state::Reader;
-use vaylix_fairness::{Buckets, Rooms};
+use vaylix_fairness::{Buckets, ResponseRoom, Rooms};
 use vaylix_proto::{ErrorReply, api_token};
 
 use crate::core::activity::{self, totals::UserTotals};
@@ -69,6 +69,7 @@ pub struct Inner {
     pub(crate) forwarded: Rooms,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) memory: Memory,
+    pub(crate) response_room: ResponseRoom,
     /// The connections of the data plane, and the streams of the other listeners.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
@@ -136,6 +137,7 @@ impl Gateway {
             transfers: ConcurrencyLimit::shared(TRANSFERS_AT_ONCE_MAX, 2),
             forwarded: Rooms::new(forwarding::PLACES_PER_USER),
             recorder,
+            response_room: memory.new_response_room(),
             memory,
             sessions: Sessions::default(),
             watches: Hub::default(),

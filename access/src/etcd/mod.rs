@@ -65,7 +65,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How often a read may examine all keys and the whole history, beyond the budget of a write.
 const READ_PASSES_MAX: usize = 4;
 
-/// The size limit of a Range's keys. Go's client accepts less than 2 GiB, and the header needs room too.
+/// The size limit of the keys in a response. Go's client accepts less than 2 GiB, and the header needs room too.
 const LISTING_BYTES_MAX: usize = (2 << 30) - 1024;
 
 /// How the answer to a read is made, and how many bytes it may have.
@@ -147,8 +147,8 @@ impl Etcd {
         }
     }
 
-    /// Executes a transaction that does not write. It is linearizable, unless `is_serializable`. A read of
-    /// many keys waits for `turn` first.
+    /// Executes a transaction that does not write, and copies the keys that it returns. It is linearizable, unless
+    /// `is_serializable`. A read of many keys waits for `turn` first.
     pub fn read<'a>(
         &'a self,
         caller: &'a mut Caller,
@@ -175,6 +175,30 @@ impl Etcd {
         };
         let reading = Reading { read, bytes_max: LISTING_BYTES_MAX, bytes_of: |listing| listing.bytes };
         self.read_as(caller, reading, Txn::of(Step::Range(range)), is_serializable, turn)
+    }
+
+    /// The same for a transaction: see [`StateView::list_etcd_txn`].
+    pub fn list_txn<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        txn: Txn,
+        is_serializable: bool,
+        turn: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Outcome<(Answer, Vec<Listing>)>> {
+        let reading = Reading {
+            read: StateView::list_etcd_txn,
+            bytes_max: LISTING_BYTES_MAX,
+            bytes_of: |(_, listings)| listings.iter().map(|listing| listing.bytes).sum(),
+        };
+        self.read_as(caller, reading, txn, is_serializable, turn)
+    }
+
+    /// About how many bytes a transaction will return, by the state of this node.
+    ///
+    /// # Errors
+    /// `SRV-005` while the node stops.
+    pub fn expected_bytes<'a>(&'a self, txn: &'a Txn) -> BoxFuture<'a, Result<usize, ErrorReply>> {
+        Box::pin(async move { Ok(self.gateway.root().await?.returned_bytes(txn)) })
     }
 
     fn read_as<'a, T: Send + 'static>(

@@ -4,7 +4,7 @@ use vaylix_engine::key::text_len_max;
 use vaylix_engine::state::{Child, StateView};
 use vaylix_proto::Text;
 
-use super::{KeyChoice, KeyPage, PAGE_BYTES_MAX};
+use super::{KeyChoice, KeyPage};
 
 /// Keys and folders that one page examines, also those of the kind that it leaves out.
 const EXAMINED_MAX: usize = 100_000;
@@ -26,6 +26,7 @@ pub(super) fn page(
     choice: &KeyChoice,
     grouping: &Grouping,
     (count_max, value_bytes_max): (usize, Option<usize>),
+    bytes_max: usize,
     now_ms: u64,
 ) -> KeyPage {
     let mut page = KeyPage { revision: root.revision(), ..KeyPage::default() };
@@ -48,7 +49,7 @@ pub(super) fn page(
                 + if value_bytes_max.is_some_and(|max| value_len <= max) { value_len } else { 0 };
         }
         // The first item always fits, or paging would make no progress.
-        let is_full = is_wanted && listed > 0 && (listed >= count_max || bytes > PAGE_BYTES_MAX);
+        let is_full = is_wanted && listed > 0 && (listed >= count_max || bytes > bytes_max);
         if is_full || examined >= EXAMINED_MAX {
             page.next_after = last.map(Into::into);
             break;

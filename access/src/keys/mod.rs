@@ -18,6 +18,7 @@ use self::folders::Grouping;
 use crate::configuration::history::check_reached;
 use crate::configuration::{check_key, name_some, unavailable};
 use crate::core::request::admission::AuthorizedRequest;
+use crate::core::request::listener::claim_of;
 use crate::core::{
     CallFuture, Caller, ClientContext, Gateway, Identity, Keys, Metric, Operation, errors, size_limits,
 };
@@ -25,7 +26,10 @@ use crate::core::{
 pub use self::forget::forget;
 
 /// Bytes of keys and values at which a page is full, even if more were requested.
-pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// A response of the control plane has each value twice: as text, and as bytes, which JSON encodes in base64.
+pub const RESPONSE_BYTES_PER_VALUE_BYTE: usize = 3;
 
 /// Bytes of keys and values that one page of a search in values examines, beside its first key.
 const SEARCHED_BYTES_MAX: usize = 8 << 20;
@@ -176,20 +180,27 @@ async fn read_page(
     size_limits::check_pattern(&choice.value_part, &gateway.limits)?;
     let is_ahead = matches!(choice.at, Some(At::Revision(revision)) if revision > gateway.revision());
     let view = gateway.view_for(client, is_ahead).await?;
+    let room = gateway.response_room.clone();
+    let user = claim_of(&identity).user;
+    let read = move || {
+        let bytes_max = PAGE_BYTES_MAX.min(room.page_bytes_max(user) / RESPONSE_BYTES_PER_VALUE_BYTE);
+        page(&view.reader.root(), &identity, &choice, bytes_max, view.now_ms)
+    };
     // A long read, because the number of examined keys is not known beforehand.
-    gateway.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
+    gateway.long_reads.run(read).await?
 }
 
 fn page(
     root: &StateView,
     identity: &Identity,
     choice: &KeyChoice,
+    bytes_max: usize,
     now_ms: u64,
 ) -> Result<KeyPage, ErrorReply> {
     if let (Some(grouping), KeyOutput::Page { count_max, value_bytes_max }) =
         (&choice.grouping, choice.output)
     {
-        return Ok(folders::page(root, choice, grouping, (count_max, value_bytes_max), now_ms));
+        return Ok(folders::page(root, choice, grouping, (count_max, value_bytes_max), bytes_max, now_ms));
     }
     let glob = Pattern::new(choice.glob.as_deref().unwrap_or(EVERYWHERE));
     // A wanted key begins with both prefixes, so the longer one is enough.
@@ -243,7 +254,7 @@ fn page(
         // The first key always fits, or paging would make no progress.
         let is_full = page.keys.len() >= count_max
             || searched_bytes > SEARCHED_BYTES_MAX
-            || (bytes + listed_bytes > PAGE_BYTES_MAX && !page.keys.is_empty());
+            || (bytes + listed_bytes > bytes_max && !page.keys.is_empty());
         if is_full {
             page.next_after = passed.map(|last| last.key_bytes().into());
             break;

@@ -30,6 +30,7 @@ use crate::error::{ApiError, Result};
 use crate::health;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{BODY_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::room::MessageLen;
 use crate::service::{audit, backup, cluster, maintenance, watch};
 
 type EncodedStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
@@ -45,7 +46,7 @@ pub(super) const STREAMS: [(&str, OpenStream); 6] = [
     (DownloadBackupRequest::PATH, |auth, request| open(auth, request, backup::download)),
     (SaveBackupRequest::PATH, |auth, request| open(auth, request, backup::save)),
     (TailEventsRequest::PATH, |auth, request| open(auth, request, audit::tail)),
-    (WatchRequest::PATH, |auth, request| open(auth, request, watch::messages)),
+    (WatchRequest::PATH, |auth, request| open(auth, request, watch::responses)),
 ];
 pub(super) const UPLOAD_BACKUP: &str = "/vaylix.admin.v1.BackupService/UploadBackup";
 
@@ -113,8 +114,12 @@ async fn call(kind: Kind, mut request: Request<Body>) -> Result<Response, Infall
         Grpc::new(EncodedMessages).apply_max_message_size_config(Some(bytes_max), Some(RESPONSE_BYTES_MAX));
     let response = match kind {
         Kind::Unary(operation) => {
-            let run = |request| (operation.run)(operation, auth.clone(), EncodedRequest::Protobuf(request));
-            grpc.unary(method(run), request).await
+            let run = |request: GrpcRequest<Bytes>| {
+                let request = EncodedRequest::Protobuf(request.into_inner());
+                let message = (operation.run)(operation, auth.clone(), request);
+                async { message.await.map(with_len).map_err(Status::from) }
+            };
+            grpc.unary(service_fn(run), request).await
         }
         Kind::ServerStreaming(open) => {
             grpc.server_streaming(method(|request| open(auth.clone(), request)), request).await
@@ -124,6 +129,13 @@ async fn call(kind: Kind, mut request: Request<Body>) -> Result<Response, Infall
         }
     };
     Ok(response.map(Body::new))
+}
+
+fn with_len(message: Bytes) -> GrpcResponse<Bytes> {
+    let len = MessageLen(message.len());
+    let mut response = GrpcResponse::new(message);
+    response.extensions_mut().insert(len);
+    response
 }
 
 /// A handler in the form that the library takes.

@@ -27,6 +27,7 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     let ApplyRequest { validate_only, reveal, keys_only, details, ignore_secrets, .. } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&request.message)?;
+    let _reserved = crate::room::reserve(&caller, expected_response_bytes(&request)).await;
     let request = plan_request(request)?;
     let mut plan = if validate_only {
         auth.access()?.configuration.plan(&mut caller, request).await?
@@ -45,6 +46,16 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
         secrets_ignored: ignore_secrets,
         ..response
     })
+}
+
+/// About how long the response to a plan is. An old value is taken to be as long as its new one.
+fn expected_response_bytes(request: &ApplyRequest) -> usize {
+    let bytes_max = crate::limits::RESPONSE_BYTES_MAX;
+    if request.prune {
+        return bytes_max;
+    }
+    let values_len = 2 * prost::Message::encoded_len(request);
+    bytes_max.min(values_len * vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE)
 }
 
 /// Lists as many secrets as fit, if the client knows that list. The warning counts the others.

@@ -1,6 +1,7 @@
 //! Transactions with conditions: the command TXN of the data plane, from a form that people can write by hand.
 
 use vaylix_access::Work;
+use vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
 use vaylix_admin_proto::v1::txn_condition::Operand as WantedOperand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
@@ -11,6 +12,7 @@ use super::keys::{Invalid, MILLIS_PER_SECOND, text_of, value_of};
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::TRANSACTION_ANSWER_BYTES_MAX;
+use crate::room;
 
 pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<TxnResponse> {
     let TxnRequest { conditions, then, otherwise, message } = request;
@@ -22,6 +24,8 @@ pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<Tx
         Command::Txn { compares, then: each("then", then, step)?, otherwise: each("else", otherwise, step)? };
     let mut caller = auth.identify_for_leader_work(Work::Command(&command)).await?.with_explained_denials();
     caller.set_message(&message)?;
+    let answer_len = caller.gateway().steps_answer_len(&command, TRANSACTION_ANSWER_BYTES_MAX);
+    let _reserved = room::reserve(&caller, answer_len * RESPONSE_BYTES_PER_VALUE_BYTE).await;
     let (reply, revision) = caller.run_transaction(command, TRANSACTION_ANSWER_BYTES_MAX).await?;
     let Reply::Exec(replies) = reply else { return Err(ApiError::unexpected_reply()) };
     let mut replies = replies.into_iter();

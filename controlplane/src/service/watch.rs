@@ -1,8 +1,11 @@
 //! The changes of keys as they happen: the command WATCH of the data plane, as messages.
 
 use tokio::time::sleep;
+use tokio_stream::{Stream, StreamExt as _};
+use vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
 use vaylix_access::{Caller, ManagedPrefixes, Watches, Work, keys};
 use vaylix_admin_proto::v1::*;
+use vaylix_fairness::HeldRoom;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
 
@@ -10,6 +13,7 @@ use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::{LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX};
+use crate::room;
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
@@ -45,13 +49,33 @@ impl KeyWatch {
     /// # Errors
     /// Why the watch has ended.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse> {
-        let PushFrame { revision, content, .. } = loop {
+        let frame = self.next_frame().await?;
+        self.message_of(frame)
+    }
+
+    /// The next message, once its user has room for it. Until then it shares its large values with the store.
+    async fn next_with_room(&mut self) -> Result<(WatchResponse, HeldRoom)> {
+        let frame = self.next_frame().await?;
+        let len: usize = match &frame.content {
+            Ok(Push::State(keys)) => keys.iter().map(WatchedKey::encoded_len).sum(),
+            Ok(Push::Changes { changes, .. }) => changes.iter().map(Change::encoded_len).sum(),
+            Ok(Push::Synced { .. } | Push::Progress { .. } | Push::Resync(_)) | Err(_) => 0,
+        };
+        let held = room::reserve(&self.caller, len * RESPONSE_BYTES_PER_VALUE_BYTE).await;
+        Ok((self.message_of(frame)?, held))
+    }
+
+    async fn next_frame(&mut self) -> Result<PushFrame> {
+        loop {
             tokio::select! {
-                frame = self.watches.next_frame(WATCH_MESSAGE_BYTES_MAX) => break frame,
+                frame = self.watches.next_frame(WATCH_MESSAGE_BYTES_MAX) => return Ok(frame),
                 // The gateway ends a watch with the right to it. It does not know by which token the client has logged in.
                 () = sleep(LOGIN_CHECK_INTERVAL) => self.caller.check_login()?,
             }
-        };
+        }
+    }
+
+    fn message_of(&mut self, PushFrame { revision, content, .. }: PushFrame) -> Result<WatchResponse> {
         self.caller.check_login()?;
         let mut message = message(header(&self.caller), revision, content?);
         if let Some(masks) = self.masks {
@@ -84,8 +108,19 @@ fn mark_entry(entry: &mut KeyEntry, is_secret: bool, masks: bool) {
     }
 }
 
-/// The messages of a watch. An error ends them.
-pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result<Messages<WatchResponse>> {
+/// The messages of a watch for gRPC. The body is charged for a message from when the listener takes it.
+pub(crate) async fn responses(
+    auth: RequestAuth,
+    request: WatchRequest,
+) -> Result<impl Stream<Item = Result<WatchResponse>>> {
+    Ok(messages(auth, request).await?.map(|message| message.map(|(message, _held)| message)))
+}
+
+/// The messages of a watch, each with its room. An error ends them.
+pub(crate) async fn messages(
+    auth: RequestAuth,
+    request: WatchRequest,
+) -> Result<Messages<(WatchResponse, HeldRoom)>> {
     let mut watch = KeyWatch::begin(&auth, request).await?;
     let mut changes = auth.lifecycle.changes();
     Ok(stream::spawn(WATCH_MESSAGES_BUFFERED_MAX, |sender| async move {
@@ -93,7 +128,7 @@ pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result
             let next = tokio::select! {
                 () = sender.closed() => return Ok(()),
                 () = changes.stopping() => return Err(ApiError::stopping()),
-                next = watch.next() => next?,
+                next = watch.next_with_room() => next?,
             };
             stream::send(&sender, next).await?;
         }

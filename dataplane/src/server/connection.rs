@@ -12,7 +12,8 @@
 //! - While a request waits for the quorum, the connection [reads ahead](super::read_ahead), and begins the
 //!   confirmation for what arrives. The waits overlap, but the requests are still executed one at a time.
 //! - Memory is bounded: requests are not handled while [`Replies::is_full`], and only the read-ahead is filled
-//!   while there are requests to handle. Large requests and answers wait for the [room](super::room) of their user.
+//!   while there are requests to handle. Large requests wait for the [room](super::room) of their user, and large
+//!   answers are charged to the [room for responses](vaylix_fairness::ResponseRoom).
 //! - Requests that arrived completely are answered before the connection ends, unless the client does not read the
 //!   answers or the server's grace period is over.
 
@@ -34,12 +35,13 @@ use vaylix_access::{
     AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Login, MemoryLevel, Metric,
     PREFETCH_KEYS_MAX, RequestContext, Watches, claim_of, errors,
 };
+use vaylix_fairness::{HeldRoom, Need};
 use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
 use vaylix_proto::hello::{Agreement, Capabilities};
 use vaylix_proto::opcode::Opcode;
-use vaylix_proto::request::{Request, RequestId, WriteId, peek_get_keys};
+use vaylix_proto::request::{Request, RequestId, peek_get_keys};
 
 use vaylix_telemetry::Trace;
 
@@ -54,7 +56,6 @@ use super::reply_len::{body_len, value_body_len};
 use super::room::Taken;
 use super::serve::Server;
 use super::session::{Action, Session, check_deadline, deadline};
-use super::shared_frame::shares_memory;
 use crate::input::reserve_for_read;
 
 /// Why a connection ended.
@@ -163,7 +164,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let Agreement { compression, max_frame_len, capabilities } = agreement;
         let read_revision = capabilities.contains(Capabilities::REVISIONS).then(|| server.gateway.revision());
         let mut replies =
-            Replies::new(compression, max_frame_len, read_revision, server.rooms.answers.clone());
+            Replies::new(compression, max_frame_len, read_revision, server.gateway.response_room().clone());
         let answer_bytes_max = replies.outbox().answer_bytes_max();
         let forwards = capabilities.contains(Capabilities::FORWARDING);
         let mut session = Session::new(&server, slot.id().0, peer, now, answer_bytes_max, forwards);
@@ -319,25 +320,27 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Ok(())
     }
 
-    /// Waits until the user has room for an answer, or refuses the read that has made it. Values can do without room.
-    async fn wait_for_answer_room(&mut self, answer: &mut AuditedResponse, len: usize) -> Result<(), End> {
-        if answer.result().as_ref().is_ok_and(shares_memory) || self.replies.outbox().try_take_room(len) {
-            return Ok(());
+    /// Waits for the room of an answer that cannot be refused later, and is expected to have `len` bytes.
+    async fn reserve_answer_room(&mut self, len: usize) -> Result<HeldRoom, End> {
+        if len <= LARGE_MESSAGE_BYTES {
+            return Ok(HeldRoom::default());
         }
-        let mut place = Taken::default();
-        // A write has happened, so its answer cannot be refused.
-        let is_write = answer.revision().is_some();
-        if is_write || self.server.rooms.waiting_copies.try_take(1, &mut place) {
-            let taken = self.wait_for_room(self.server.rooms.answers.for_len(len).take(len)).await?;
-            self.replies.outbox().keep_room(taken);
-        } else {
-            answer.replace(errors::busy("other sessions of this user have not read their responses"));
+        let room = self.server.gateway.response_room().clone();
+        let user = vaylix_fairness::current();
+        if let Some(held) = room.try_take(user, len, Need::Required) {
+            return Ok(held);
         }
-        Ok(())
+        // Boxed: every write would have to carry this future along.
+        Box::pin(async {
+            // The earlier writes of this connection may hold the room.
+            self.drain_writes().await?;
+            self.wait_for_room(room.reserve(user, len)).await
+        })
+        .await
     }
 
     /// Sends earlier answers meanwhile, and ends a connection that does not read them: others may wait for it.
-    async fn wait_for_room(&mut self, room: impl Future<Output = Taken>) -> Result<Taken, End> {
+    async fn wait_for_room<T>(&mut self, room: impl Future<Output = T>) -> Result<T, End> {
         let mut room = pin!(room);
         loop {
             let taken =
@@ -424,11 +427,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             // Boxed: this future is large, and every request would have to carry it along.
             ControlFlow::Continue(action) => Box::pin(self.perform(&request, action)).await?,
         };
-        let Some(mut answer) = answer else { return Ok(()) };
+        let Some(answer) = answer else { return Ok(()) };
         let len = body_len(answer.result());
         if len > LARGE_MESSAGE_BYTES {
             self.session.client().note_request_size(&request, len);
-            Box::pin(self.wait_for_answer_room(&mut answer, len)).await?;
         }
         self.answer(opcode, answer)
     }
@@ -484,10 +486,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         match action {
             Action::Answer(answer) => ControlFlow::Break(Some(answer)),
             Action::Write(admitted) if gateway.returned_value_len(&admitted).is_none() => {
-                let bytes = request.payload.len() + gateway.transaction_answer_len(&admitted);
+                let answer_len = gateway.transaction_answer_len(&admitted);
+                if answer_len > LARGE_MESSAGE_BYTES {
+                    return ControlFlow::Continue(Action::Write(admitted));
+                }
+                let bytes = request.payload.len() + answer_len;
                 match gateway.try_submit(admitted) {
                     ControlFlow::Continue(admitted) => return ControlFlow::Continue(Action::Write(admitted)),
-                    ControlFlow::Break(write) => self.replies.answer_later(write, bytes),
+                    ControlFlow::Break(write) => self.replies.answer_later(write, bytes, HeldRoom::default()),
                 }
                 ControlFlow::Break(None)
             }
@@ -549,7 +555,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             Action::Serial(admitted) => self.execute_serial(admitted).await,
             Action::Login(login) => self.login(login).await,
-            Action::Commit(context) => self.commit(context, request.write).await,
+            Action::Commit(context) => self.commit(context, request).await?,
             action @ (Action::AfterWrites(_) | Action::AfterCatchUp(_) | Action::Forward(_)) => {
                 action.refuse(vaylix_access::errors::contended())
             }
@@ -564,6 +570,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // This node may have led until a moment ago. Boxed: every request would have to carry this future
         // along.
         Box::pin(self.drain_writes()).await?;
+        let _reserved = self.reserve_answer_room(self.forwarded.answer_bytes()).await?;
         let requests = std::mem::take(&mut self.forwarded);
         let awaited = if self.ending.is_none() { Awaited::Leader } else { Awaited::Local };
         let Self { stream, ahead, replies, server, session, .. } = self;
@@ -580,19 +587,29 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         request: &Request,
         admitted: AuthorizedRequest,
     ) -> Result<Option<AuditedResponse>, End> {
-        let mut bytes = request.payload.len() + self.server.gateway.transaction_answer_len(&admitted);
+        let mut answer_len = self.server.gateway.transaction_answer_len(&admitted);
+        let mut bytes = request.payload.len() + answer_len;
         if let Some(value_len) = self.returned_value_len(&admitted).await? {
             let len = value_body_len(value_len);
             if len > self.replies.outbox().body_len_max() {
                 return Ok(Some(admitted.refuse(self.replies.outbox().too_large(len))));
             }
+            answer_len += len;
             bytes += len.max(self.server.gateway.limits().value_bytes_max);
         }
+
         let deadline = deadline(request, self.clock.received_at);
+        let reserved = self.reserve_answer_room(answer_len).await?;
+        if reserved.bytes() > 0
+            && let Err(late) = check_deadline(deadline, Instant::now())
+        {
+            return Ok(Some(admitted.refuse(late)));
+        }
+
         let submit = self.server.gateway.submit(admitted, deadline);
         match flush_while(self.stream, self.replies.outbox(), submit).await {
             ControlFlow::Continue(write) => {
-                self.replies.answer_later(write, bytes);
+                self.replies.answer_later(write, bytes, reserved);
                 Ok(None)
             }
             ControlFlow::Break(answer) => Ok(Some(answer)),
@@ -679,12 +696,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         answer
     }
 
-    async fn commit(&mut self, context: RequestContext, write: Option<WriteId>) -> AuditedResponse {
-        let outbox = self.replies.outbox();
-        let answer_bytes_max = outbox.answer_bytes_max();
+    async fn commit(&mut self, context: RequestContext, request: &Request) -> Result<AuditedResponse, End> {
+        let answer_bytes_max = self.replies.outbox().answer_bytes_max();
         let queue = self.session.take_transaction();
-        let commit = Box::pin(self.server.gateway.commit(context, queue, write, answer_bytes_max));
-        flush_while(self.stream, outbox, commit).await
+        let answer_len = self.server.gateway.queue_answer_len(&queue, answer_bytes_max);
+        let reserved = self.reserve_answer_room(answer_len).await?;
+        if reserved.bytes() > 0
+            && let Err(late) = check_deadline(deadline(request, self.clock.received_at), Instant::now())
+        {
+            return Ok(context.refuse(late));
+        }
+
+        let commit = Box::pin(self.server.gateway.commit(context, queue, request.write, answer_bytes_max));
+        Ok(flush_while(self.stream, self.replies.outbox(), commit).await)
     }
 
     /// Waits until every write in progress has been answered.

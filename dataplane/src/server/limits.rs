@@ -24,15 +24,11 @@ pub(crate) const REPLY_BYTES_HIGH: usize = 256 * 1024;
 /// The same for a connection whose user has no room left for answers.
 pub(crate) const REPLY_BYTES_LOW: usize = 16 * 1024;
 
-/// A request or an answer above this size waits for room among such messages of its user.
-pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
+/// A request or an answer above this size needs room among such messages of its user.
+pub(crate) const LARGE_MESSAGE_BYTES: usize = vaylix_fairness::SMALL_RESPONSE_BYTES;
 
-/// Answers above this size have their own room. A slow reader holds it for long, and shorter answers must not wait
-/// for that.
-pub(crate) const LONG_ANSWER_BYTES: usize = 2 * 1024 * 1024;
-
-/// Lists and pages of one user that wait for such room. Each has its own copy of the keys.
-pub(crate) const COPIED_ANSWERS_WAITING_MAX: u32 = 16;
+/// An answer without room for a copy shares values from this size on with the store. Each takes two writes.
+pub(crate) const SHARED_VALUE_BYTES_MIN: usize = 4 * 1024;
 
 /// Connections that a full server accepts to learn their users. They use file descriptors of [`PEERS_MAX`].
 pub(crate) const GUESTS_MAX: usize = 128;
@@ -63,8 +59,8 @@ pub(crate) const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// [pause](vaylix_fairness::read_pause_max) of a slow reader, is closed. So is one that stops within a large request.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// How long a client may accept none of a backlog of answers while the memory is full, or while another session
-/// waits for its room: each can take a frame, and no delete frees it.
+/// How long a client may accept none of a backlog of answers while the memory is full, or while another client
+/// needs its room: each can take a frame, and no delete frees it.
 pub(crate) const FULL_MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a connection that is being closed waits for its peer to close too, so that the last replies are

@@ -11,7 +11,8 @@
 //! | `transaction` | what is queued between MULTI and EXEC |
 //! | `replies` | answers in the order of the requests |
 //! | `reply_len` | how long a reply is, before it is encoded |
-//! | `room`, `shared_frame` | the memory of large messages; answers that need none |
+//! | `room` | the memory of large requests and open transactions |
+//! | `shared_frame` | answers that share their values with the store |
 //! | `limits` | every limit |
 
 mod connection;

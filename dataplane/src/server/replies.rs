@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
-use vaylix_access::{AuditedResponse, Pending, Pipeline};
+use vaylix_access::{AuditedResponse, Pending, Pipeline, errors};
+use vaylix_fairness::{HeldRoom, Need, ResponseRoom, current};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder, HEADER_LEN};
 use vaylix_proto::response::encode_reply_at;
@@ -23,8 +24,7 @@ use super::limits::{
     REPLY_BYTES_HIGH, REPLY_BYTES_LOW, WRITES_IN_FLIGHT_MAX,
 };
 use super::reply_len::{PREFIX_LEN, body_len};
-use super::room::{AnswerRooms, Taken};
-use super::shared_frame::{self, shares_memory};
+use super::shared_frame::SharedValues;
 
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
@@ -40,6 +40,8 @@ struct Waiting {
     behind: Vec<AuditedResponse>,
     /// Memory held for the write and these answers, about.
     bytes: usize,
+    /// The room for the answer of the write, until it is encoded.
+    _reserved: HeldRoom,
 }
 
 /// Encoded replies that are being sent to the client.
@@ -49,12 +51,12 @@ pub(crate) struct Outbox {
     /// What a read that is answered next has seen at least, if the client wants revisions.
     read_revision: Option<u64>,
     encoder: FrameEncoder,
-    /// What is sent before `encoded`: the parts of a [shared frame](shared_frame), and the answers before it.
+    /// What is sent before `encoded`: the parts of a [shared frame](super::shared_frame), and the answers before it.
     parts: VecDeque<Bytes>,
     encoded: BytesMut,
-    room: AnswerRooms,
-    /// What `encoded` has of the room of its user, until most of it has been sent.
-    taken: Taken,
+    room: ResponseRoom,
+    /// What `parts` and `encoded` hold of the room, until most of them has been sent. No item is empty.
+    held: Vec<HeldRoom>,
     /// The socket has taken bytes that it may still hold back.
     is_unflushed: bool,
     /// Since when the socket has taken nothing although there is something to take.
@@ -77,7 +79,7 @@ impl Replies {
         compression: Compression,
         max_frame_len: u32,
         read_revision: Option<u64>,
-        room: AnswerRooms,
+        room: ResponseRoom,
     ) -> Self {
         let outbox = Outbox {
             compression,
@@ -87,7 +89,7 @@ impl Replies {
             parts: VecDeque::new(),
             encoded: BytesMut::new(),
             room,
-            taken: Taken::default(),
+            held: Vec::new(),
             is_unflushed: false,
             stalled_since: None,
             sent_bytes: 0,
@@ -110,10 +112,10 @@ impl Replies {
     }
 
     /// Answers the latest request with the result of a write, which holds about `bytes` bytes until then.
-    pub(crate) fn answer_later(&mut self, write: Pending, bytes: usize) {
+    pub(crate) fn answer_later(&mut self, write: Pending, bytes: usize, reserved: HeldRoom) {
         let bytes = ANSWER_OVERHEAD_BYTES + bytes;
         self.writes.push(write);
-        self.waiting.push_back(Waiting { behind: Vec::new(), bytes });
+        self.waiting.push_back(Waiting { behind: Vec::new(), bytes, _reserved: reserved });
         self.waiting_bytes += bytes;
     }
 
@@ -173,6 +175,7 @@ impl Outbox {
         if answer.result().is_ok() && len > self.body_len_max() {
             answer.replace(self.too_large(len));
         }
+        let shared = if len > LARGE_MESSAGE_BYTES { self.take_room(&mut answer, len) } else { None };
         answer.charge_bytes(len);
         let id = answer.request_id();
         let revision = self.read_revision.map(|read| answer.revision().unwrap_or(read));
@@ -183,11 +186,7 @@ impl Outbox {
         }
         let revision = revision.map(|revision| if answer.is_ok() { revision } else { 0 });
         let body = |body: &mut BytesMut| encode_reply_at(id, revision, &answer, body);
-        if let Ok(reply) = &answer
-            && len > LARGE_MESSAGE_BYTES
-            && shares_memory(reply)
-            && !self.try_take_room(len)
-        {
+        if let Some(shared) = shared {
             let mut frame = BytesMut::with_capacity(HEADER_LEN + size_of::<u64>() + len);
             let mut plain =
                 FrameEncoder::new(Compression::None, COMPRESSION_THRESHOLD_BYTES, self.max_frame_len);
@@ -195,7 +194,7 @@ impl Outbox {
             if !self.encoded.is_empty() {
                 self.parts.push_back(Bytes::copy_from_slice(&std::mem::take(&mut self.encoded)));
             }
-            self.parts.extend(shared_frame::parts(&frame, reply));
+            self.parts.extend(shared.into_parts(&frame));
             return Ok(());
         }
         self.encoder.encode(&mut self.encoded, body).map_err(|_| FrameTooSmall)?;
@@ -203,40 +202,66 @@ impl Outbox {
         Ok(())
     }
 
-    /// With that room, a connection can answer a whole pipeline in one write.
-    fn take_room_for_backlog(&mut self) {
-        if self.encoded.len() >= REPLY_BYTES_LOW && self.taken.is_empty() {
-            self.room.short.try_take(REPLY_BYTES_HIGH.max(self.encoded.len()), &mut self.taken);
+    /// Takes the room for a large answer, or refuses the read that has made it. Returns the values that its frame has to
+    /// share with the store, if there is no room for a copy.
+    fn take_room(&mut self, answer: &mut AuditedResponse, len: usize) -> Option<SharedValues> {
+        let reply = answer.result().as_ref().ok()?;
+        let user = current();
+        // Writes and transactions have waited for their room before they began.
+        if answer.revision().is_some() {
+            self.hold(self.room.charge(user, len));
+            return None;
+        }
+        if let Some(held) = self.room.try_take(user, len, Need::Optional) {
+            self.hold(held);
+            return None;
+        }
+
+        let shared = SharedValues::of(reply);
+        match self.room.admit(user, shared.owned_len(len)) {
+            Ok(held) => {
+                self.hold(held);
+                (!shared.is_empty()).then_some(shared)
+            }
+            Err(no_room) => {
+                answer.replace(errors::busy(no_room));
+                None
+            }
         }
     }
 
-    /// Takes room for an answer of `len` bytes, if its user has that now.
-    pub(crate) fn try_take_room(&mut self, len: usize) -> bool {
-        self.room.for_len(len).try_take(len, &mut self.taken)
+    /// With that room, a connection can answer a whole pipeline in one write.
+    fn take_room_for_backlog(&mut self) {
+        if self.encoded.len() >= REPLY_BYTES_LOW && self.held.is_empty() {
+            let bytes = REPLY_BYTES_HIGH.max(self.encoded.len());
+            self.held.extend(self.room.try_take(current(), bytes, Need::Optional));
+        }
     }
 
-    /// Keeps room that the connection has waited for. Earlier answers may have been sent meanwhile.
-    pub(crate) fn keep_room(&mut self, taken: Taken) {
-        self.taken.add(taken);
+    fn hold(&mut self, held: HeldRoom) {
+        if held.bytes() > 0 {
+            self.held.push(held);
+        }
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.held.iter().map(HeldRoom::bytes).sum()
     }
 
     /// Releases the room and the buffer of answers that have been sent. The buffer of a slow reader with a pipeline or
     /// a watch may never be empty.
     fn release_sent(&mut self) {
-        if self.encoded.len() < REPLY_BYTES_HIGH && self.taken.amount() > 2 * REPLY_BYTES_HIGH {
+        let is_mostly_sent = self.parts.is_empty() && self.encoded.len() < REPLY_BYTES_HIGH;
+        if is_mostly_sent && self.held_bytes() > 2 * REPLY_BYTES_HIGH {
             self.encoded = BytesMut::from(&*self.encoded);
-            self.taken.release();
+            self.held.clear();
             self.take_room_for_backlog();
         }
     }
 
-    /// Whether it holds room that a session waits for, or large frames of watches that its user has no room for.
+    /// Whether it holds room that other clients of its user need.
     pub(crate) fn holds_scarce_room(&self) -> bool {
-        let AnswerRooms { short, long } = &self.room;
-        let exceeds_room = self.encoded.len() > self.taken.amount() + PUSHED_BYTES_HIGH + LARGE_MESSAGE_BYTES;
-        short.is_wanted(&self.taken)
-            || long.is_wanted(&self.taken)
-            || exceeds_room && short.lacks(REPLY_BYTES_HIGH)
+        !self.held.is_empty() && self.room.is_scarce(current())
     }
 
     /// Encodes a frame that no request waits for.
@@ -246,6 +271,11 @@ impl Outbox {
     pub(crate) fn push(&mut self, frame: &PushFrame) -> Result<(), FrameTooSmall> {
         self.encoder.encode(&mut self.encoded, |body| frame.encode(body)).map_err(|_| FrameTooSmall)?;
         self.take_room_for_backlog();
+        // The frame has left its watch, so it cannot be refused.
+        let uncharged_len = self.encoded.len().saturating_sub(self.held_bytes());
+        if uncharged_len > PUSHED_BYTES_HIGH + LARGE_MESSAGE_BYTES {
+            self.hold(self.room.charge(current(), uncharged_len));
+        }
         Ok(())
     }
 
@@ -278,7 +308,7 @@ impl Outbox {
     /// Whether the client has to read before more requests are answered.
     pub(crate) fn has_backlog(&self) -> bool {
         !self.parts.is_empty()
-            || self.encoded.len() >= if self.taken.is_empty() { REPLY_BYTES_LOW } else { REPLY_BYTES_HIGH }
+            || self.encoded.len() >= if self.held.is_empty() { REPLY_BYTES_LOW } else { REPLY_BYTES_HIGH }
     }
 
     /// Whether everything has been sent.
@@ -336,7 +366,7 @@ impl Outbox {
             self.uncounted_bytes += sent;
             self.is_unflushed = true;
         }
-        self.taken.release();
+        self.held.clear();
         if self.encoded.capacity() > READ_BYTES_MAX {
             self.encoded = BytesMut::new();
         }
@@ -351,42 +381,20 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::server::room::UserRooms;
 
-    const ROOM_BYTES: u32 = 16 << 20;
     const ANSWER_BYTES: usize = 8 << 20;
-
-    fn outbox(rooms: &UserRooms) -> Outbox {
-        Replies::new(Compression::None, ROOM_BYTES, None, rooms.answers.clone()).outbox
-    }
-
-    fn with_unread(rooms: &UserRooms, len: usize) -> Outbox {
-        let mut outbox = outbox(rooms);
-        assert!(outbox.try_take_room(len));
-        outbox.encoded.resize(len, 0);
-        outbox
-    }
-
-    #[tokio::test]
-    async fn long_answers_delay_no_shorter_one_and_are_scarce_only_while_a_session_waits() {
-        let rooms = UserRooms::new(ROOM_BYTES);
-        let slow = [(); 2].map(|()| with_unread(&rooms, ANSWER_BYTES));
-        let single = with_unread(&rooms, 1536 * 1024);
-        assert!(!slow[0].holds_scarce_room());
-
-        let waiting = rooms.answers.for_len(ANSWER_BYTES).take(ANSWER_BYTES);
-        assert!(slow[0].holds_scarce_room() && !single.holds_scarce_room());
-        drop(waiting);
-        assert!(!slow[0].holds_scarce_room());
-    }
 
     #[tokio::test]
     async fn a_connection_whose_buffer_is_never_empty_releases_the_room_of_what_it_has_sent() {
-        let rooms = UserRooms::new(ROOM_BYTES);
-        let mut slow = with_unread(&rooms, ANSWER_BYTES);
+        let room = ResponseRoom::new(2 * ANSWER_BYTES);
+        let mut slow = Replies::new(Compression::None, u32::MAX, None, room.clone()).outbox;
+        slow.hold(room.charge(current(), ANSWER_BYTES));
+        slow.encoded.resize(ANSWER_BYTES, 0);
+        assert!(room.try_take(current(), ANSWER_BYTES, Need::Optional).is_none());
+
         let (mut socket, _client) = tokio::io::duplex(ANSWER_BYTES - 1000);
         assert!(slow.poll_send(&mut socket, &mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!(slow.encoded.len(), 1000);
-        assert!(outbox(&rooms).try_take_room(ROOM_BYTES as usize));
+        assert!(room.try_take(current(), ANSWER_BYTES, Need::Optional).is_some());
     }
 }

@@ -13,6 +13,10 @@ pub(crate) const PREFIX_LEN: usize = 17;
 pub(crate) const VALUE_PREFIX_LEN: usize = 4;
 pub(crate) const SLOT_MARK_LEN: usize = 1;
 
+/// The number of items before a list, and the length before the name of an entry.
+pub(crate) const COUNT_LEN: usize = 4;
+pub(crate) const NAME_PREFIX_LEN: usize = 2;
+
 /// The body that answers a value of `value_len` bytes.
 pub(crate) fn value_body_len(value_len: usize) -> usize {
     PREFIX_LEN + VALUE_PREFIX_LEN + value_len

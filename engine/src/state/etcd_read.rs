@@ -11,6 +11,7 @@ use super::history::History;
 use super::keyspace::Keyspace;
 use super::past::Undone;
 use super::read_budget::{Exceeded, ReadBudget};
+use super::size::Size;
 use super::view::StateView;
 use crate::etcd::{Answer, Compare, Content, KeyValue, Operand, Range, Refusal, Sort, Span, Step, Txn};
 
@@ -22,6 +23,9 @@ pub(super) const KEY_OVERHEAD_BYTES: usize = 128;
 
 /// What a key takes on the wire besides its name and value, at most.
 const WIRE_OVERHEAD_BYTES: usize = 64;
+
+/// The length that [`StateView::returned_bytes`] assumes for a name, where the state knows only name and value together.
+const USUAL_KEY_BYTES_MAX: usize = 256;
 
 /// The answer to one range. It shares its keys and values with the state, so it may be as large as that.
 #[derive(Debug, PartialEq, Eq)]
@@ -354,6 +358,68 @@ impl StateView {
     ) -> Result<Listing, EtcdError> {
         let undone = self.changes_since(request, history, budget)?;
         Ok(list(request, self.spanned(&request.span, &undone), self.base_revision(), budget)?)
+    }
+
+    /// The same for a transaction. The ranges in the answer have no keys: those are in the listings, in the order of
+    /// the steps.
+    ///
+    /// # Errors
+    /// [`EtcdError`].
+    pub fn list_etcd_txn(
+        &self,
+        txn: &Txn,
+        history: &History,
+        budget: &mut ReadBudget,
+    ) -> Result<(Answer, Vec<Listing>), EtcdError> {
+        let mut listings = Vec::new();
+        let answer = Path::choose(txn, &self.keys, budget)?.follow(&mut |step| {
+            let Step::Range(request) = step else { return Ok(Answer::Done) };
+            let listing = self.list_etcd(request, history, budget)?;
+            let answer = Answer::Range { keys: Vec::new(), has_more: listing.has_more, count: listing.count };
+            listings.push(listing);
+            Ok(answer)
+        })?;
+        Ok((answer, listings))
+    }
+
+    /// About how many bytes the steps of both branches would return from this state. It examines no key of a span.
+    #[must_use]
+    pub fn returned_bytes(&self, txn: &Txn) -> usize {
+        let of_range = |span: &Span, limit: u64, content: Content| {
+            let Size { keys, bytes } = self.size_of_span(span);
+            let average_bytes = bytes / keys.max(1);
+            let bytes_each = match content {
+                Content::All => KEY_OVERHEAD_BYTES + average_bytes,
+                Content::Keys => KEY_OVERHEAD_BYTES + average_bytes.min(USUAL_KEY_BYTES_MAX),
+                Content::Count => 0,
+            };
+            let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+            bytes_each * keys.min(limit)
+        };
+        let of_step = |step: &Step| match step {
+            Step::Range(range) => of_range(&range.span, range.limit, range.content),
+            Step::Delete { span, returns_previous: true } => of_range(span, 0, Content::All),
+            Step::Put(put) if put.returns_previous => self.size_of_key(&put.key).bytes,
+            Step::Delete { .. } | Step::Put(_) | Step::Txn(_) => 0,
+        };
+        txn.steps().map(of_step).fold(0, usize::saturating_add)
+    }
+
+    fn size_of_key(&self, key: &[u8]) -> Size {
+        self.keys.tree().get(key).map(Size::of).unwrap_or_default()
+    }
+
+    fn size_of_span(&self, span: &Span) -> Size {
+        if span.is_one() {
+            return self.size_of_key(&span.key);
+        }
+        let tree = self.keys.tree();
+        let from: &[u8] = &span.key;
+        match span.bound() {
+            Some(end) if from < end => tree.size_between(from, end),
+            Some(_) => Size::default(),
+            None => tree.size() - tree.size_between(&[], from),
+        }
     }
 
     /// The entries that a span had before these changes. Their number follows from the sums in the tree.

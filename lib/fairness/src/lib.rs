@@ -3,7 +3,8 @@
 //! | What | Is divided by |
 //! |---|---|
 //! | the time of the threads that serve connections | [`Turns`] |
-//! | memory, and places in a queue | [`Rooms`] |
+//! | the memory of unread responses | [`ResponseRoom`] |
+//! | other memory, and places in a queue | [`Rooms`] |
 //! | connections | [`Connections`] |
 //! | requests, logins and audit events per second | [`Buckets`] |
 //!
@@ -19,6 +20,7 @@ mod holders;
 mod probed_socket;
 mod rate_limit;
 mod ready_tasks;
+mod response_room;
 mod turns;
 mod user;
 
@@ -29,5 +31,6 @@ pub use holders::{Claim, oldest_of_most_frequent};
 pub use probed_socket::{ProbedSocket, READ_BYTES_PER_SECOND_MIN, Reset, read_pause_max};
 pub use rate_limit::{Bucket, Buckets, Rate};
 pub use ready_tasks::after_ready_tasks;
+pub use response_room::{HeldRoom, Need, NoRoom, ResponseRoom, SMALL_RESPONSE_BYTES};
 pub use turns::{Turns, current, inherit, spawn, work_for};
 pub use user::{User, network};

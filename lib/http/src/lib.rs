@@ -9,6 +9,7 @@ mod activity;
 mod authority;
 mod backlog;
 mod bearer;
+mod charged_body;
 mod client_certificate;
 mod connection;
 mod counted_body;
@@ -31,6 +32,7 @@ mod write_timeout;
 
 pub use backlog::Backlog;
 pub use bearer::bearer_token;
+pub use charged_body::{charged_body, holding};
 pub use client_certificate::ClientCertificate;
 pub use counted_body::counted_body;
 pub use limits::Limits;

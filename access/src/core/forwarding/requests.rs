@@ -23,7 +23,8 @@ const BYTES_MAX: usize = 1024 * 1024;
 pub struct ForwardedRequests {
     commands: Vec<Forwarded>,
     contexts: Vec<RequestContext>,
-    bytes: usize,
+    request_bytes: usize,
+    answer_bytes: usize,
 }
 
 impl ForwardedRequests {
@@ -36,7 +37,13 @@ impl ForwardedRequests {
     /// Whether the batch must be sent before another request is added.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.commands.len() >= REQUESTS_MAX || self.bytes >= BYTES_MAX
+        self.commands.len() >= REQUESTS_MAX || self.request_bytes + self.answer_bytes >= BYTES_MAX
+    }
+
+    /// About how many bytes the answers will take.
+    #[must_use]
+    pub fn answer_bytes(&self) -> usize {
+        self.answer_bytes
     }
 
     /// Adds a request whose payload has `payload_len` bytes.
@@ -50,7 +57,8 @@ impl ForwardedRequests {
     ) {
         context.name_subject(|| Subject::of(first_keys(&command)));
         let returned_len = command.returned_key().map_or(0, |_| gateway.limits().value_bytes_max);
-        self.bytes += payload_len + returned_len + gateway.steps_answer_len(&command, answer_bytes_max);
+        self.request_bytes += payload_len;
+        self.answer_bytes += returned_len + gateway.steps_answer_len(&command, answer_bytes_max);
         let execution = Execution { write, answer_bytes_max: Some(answer_bytes_max), ..Execution::default() };
         self.commands.push(Forwarded { id: context.request_id(), command, execution });
         self.contexts.push(context);

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use vaylix_consensus::{Fill, host};
+use vaylix_fairness::ResponseRoom;
 use vaylix_proto::ErrorReply;
 
 use super::fill::Fills;
@@ -49,9 +50,11 @@ const COUNT_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Interval at which the memory of the machine or container is read again.
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The answers that are being sent take at most this part of the memory limit (1/8), within these bounds.
+/// The unread responses of one user take at most this part of the memory limit (1/8), within these bounds. So do its
+/// large requests on each listener.
 const MEMORY_DIVISOR: u64 = 8;
-const ANSWER_BYTES: (u32, u32) = (64 << 20, 1 << 30);
+const RESPONSE_BYTES: (u32, u32) = (32 << 20, 1 << 30);
+const REQUEST_BYTES: (u32, u32) = (64 << 20, 1 << 30);
 
 /// How close the process is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,6 +280,15 @@ impl Memory {
         self.thresholds.lock().map(|thresholds| thresholds.limit)
     }
 
+    pub(crate) fn new_response_room(&self) -> ResponseRoom {
+        ResponseRoom::new(self.share_within(RESPONSE_BYTES) as usize)
+    }
+
+    fn share_within(&self, (bytes_min, bytes_max): (u32, u32)) -> u32 {
+        let share = self.limit_bytes().unwrap_or(u64::MAX) / MEMORY_DIVISOR;
+        u32::try_from(share).unwrap_or(u32::MAX).clamp(bytes_min, bytes_max)
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
@@ -384,12 +396,16 @@ impl Gateway {
         }
     }
 
-    /// The memory of one user's large messages, on a listener and in one direction. It also bounds the answer to
-    /// a Txn of etcd's API.
+    /// The memory of one user's large requests on a listener.
     #[must_use]
     pub fn room_bytes(&self) -> u32 {
-        let share = self.memory.limit_bytes().unwrap_or(u64::MAX) / MEMORY_DIVISOR;
-        u32::try_from(share).unwrap_or(u32::MAX).clamp(ANSWER_BYTES.0, ANSWER_BYTES.1)
+        self.memory.share_within(REQUEST_BYTES)
+    }
+
+    /// The memory of the unread responses of all listeners.
+    #[must_use]
+    pub fn response_room(&self) -> &ResponseRoom {
+        &self.response_room
     }
 }
 
