@@ -26,10 +26,12 @@ pub(crate) struct KeyWatch {
 }
 
 impl KeyWatch {
-    /// Begins it.
+    /// Begins it. Its first keys are as current as any other read.
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
         let revealed = (request.reveal && !request.keys_only).then(|| request.pattern.clone());
         let command = command(request)?;
+        let mut auth = auth.clone();
+        auth.needs_current_state = true;
         let mut caller = auth.identify_for(Work::Command(&command)).await?.with_explained_denials();
         auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
