@@ -19,7 +19,7 @@ use crate::help;
 use crate::output::{Log, print, print_error, warn};
 use crate::pages::whole_answer;
 use crate::pipeline::{Pipeline, is_plain_read};
-use crate::reads::{DefaultReads, is_under_lock};
+use crate::reads;
 use crate::render::Renderer;
 use crate::settings::{Settings, library_options};
 use crate::tasks::locking::settle;
@@ -40,8 +40,8 @@ pub(crate) struct Session {
     renderer: Renderer,
     pub log: Log,
     cluster: Cluster,
-    /// None if the user has chosen a consistency.
-    default_reads: Option<DefaultReads>,
+    /// False if the user has chosen a consistency.
+    has_default_reads: bool,
     pipeline: Pipeline,
     /// See [`Settings::forwards`].
     forwards: bool,
@@ -106,15 +106,15 @@ impl Session {
         let Settings { cluster: mut config, has_password, password_file, forwards, consistency, .. } =
             settings;
         let runtime = runtime()?;
-        let default_reads = consistency.is_none().then(DefaultReads::default);
-        let cluster = connect(&runtime, &mut config, default_reads.as_ref(), forwards, log)?;
+        let has_default_reads = consistency.is_none();
+        let cluster = connect(&runtime, &mut config, has_default_reads, forwards, log)?;
         let mut session = Self {
             runtime,
             config,
             renderer,
             log,
             cluster,
-            default_reads,
+            has_default_reads,
             pipeline: Pipeline::default(),
             forwards,
             has_password,
@@ -138,7 +138,7 @@ impl Session {
             self.has_password = true;
         }
         self.cluster =
-            connect(&self.runtime, &mut self.config, self.default_reads.as_ref(), self.forwards, self.log)?;
+            connect(&self.runtime, &mut self.config, self.has_default_reads, self.forwards, self.log)?;
         self.log_in()?;
         Ok(())
     }
@@ -441,14 +441,15 @@ impl Session {
         let before = self.cluster.at().clone();
         let call = async {
             if let Some(response) = self.pipeline.take(command) {
-                return (response, None);
+                return response;
             }
-            match &mut self.default_reads {
-                Some(reads) => Box::pin(reads.call(&mut self.cluster, &self.config, command)).await,
-                None => (self.cluster.call(command).await, None),
+            if self.has_default_reads {
+                Box::pin(reads::call(&mut self.cluster, &self.config, command)).await
+            } else {
+                self.cluster.call(command).await
             }
         };
-        let (answer, stale_node) = if self.handles_interrupts {
+        let answer = if self.handles_interrupts {
             let answer = self.runtime.block_on(until_interrupt(call))?;
             // Ctrl-C ends the client, as it did before the watch.
             let Some(answer) = answer else {
@@ -460,13 +461,7 @@ impl Session {
         } else {
             self.runtime.block_on(call)
         };
-        self.pipeline.follows_read =
-            is_plain_read(command) && stale_node.is_none() && matches!(answer, Ok(Ok(_)));
-        if let Some(node) = stale_node {
-            let message =
-                format!("no leader has confirmed this read, so the data of {node} may be out of date");
-            warn("client.session", &message)?;
-        }
+        self.pipeline.follows_read = is_plain_read(command) && matches!(answer, Ok(Ok(_)));
         if *self.cluster.at() != before {
             self.log.info("client.session", &format!("now connected to {}", self.cluster.at()))?;
         }
@@ -539,11 +534,16 @@ async fn until_interrupt<T>(work: impl Future<Output = T>) -> std::io::Result<Op
     }
 }
 
-/// With `default_reads`, `config` gets the strongest consistency that the server offers.
+/// Whether a program under `vaylix-client lock` has started this client.
+fn is_under_lock() -> bool {
+    std::env::var_os("VAYLIX_LOCK").is_some()
+}
+
+/// With `has_default_reads`, `config` gets the strongest consistency that the server offers.
 fn connect(
     runtime: &Runtime,
     config: &mut ClusterConfig,
-    default_reads: Option<&DefaultReads>,
+    has_default_reads: bool,
     forwards: bool,
     log: Log,
 ) -> Result<Cluster, Error> {
@@ -555,10 +555,10 @@ fn connect(
         true => runtime.block_on(Cluster::connect_with_forwarding(config.clone())),
         false => runtime.block_on(Cluster::connect(config.clone())),
     };
-    config.connection.linearizable_reads |= default_reads.is_some();
+    config.connection.linearizable_reads |= has_default_reads;
     let cluster = match open(config) {
         // Release 0.9 has no linearizable reads on followers.
-        Err(error) if default_reads.is_some() && error.code() == Code::TransportCapabilityMismatch => {
+        Err(error) if has_default_reads && error.code() == Code::TransportCapabilityMismatch => {
             config.connection.linearizable_reads = false;
             open(config)
         }
