@@ -1,6 +1,7 @@
 //! `vaylix-client`: interactive prompt, scripts from standard input, or a single command.
 
 mod arguments;
+mod condition;
 mod context;
 mod environment;
 mod error;
@@ -119,7 +120,10 @@ fn run() -> Result<ExitCode, Error> {
     if terminal && io::stdin().is_terminal() {
         run_prompt(&mut session, options)
     } else {
-        read_script(&mut session, options.exit_on_error)
+        let status = read_script(&mut session, options.exit_on_error)?;
+        // A script may log in with `auth` after the default login was refused.
+        let lacks_login = login == Outcome::Refused && !session.has_logged_in();
+        Ok(if lacks_login { ExitCode::FAILURE } else { status })
     }
 }
 
@@ -207,11 +211,12 @@ fn reconnect(session: &mut Session, prompt: &mut Prompt) -> Result<bool, Error> 
     Ok(false)
 }
 
-/// Executes lines from a pipe or a file.
+/// Executes lines from a pipe or a file. The status is 0 only if all of them succeed.
 fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, Error> {
     // This buffer shows the lines that can be read without waiting.
     let mut input = io::BufReader::new(io::stdin().lock());
     let mut joiner = Joiner::default();
+    let mut status = ExitCode::SUCCESS;
     loop {
         // The server would execute and audit reads that come after the line at which the script stops.
         if !joiner.is_open() && !exit_on_error {
@@ -226,9 +231,14 @@ fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, E
         };
         for command in commands {
             match session.run_in_script(&command)? {
-                Outcome::Exit => return leave(session.log),
-                Outcome::Refused if exit_on_error => return Ok(ExitCode::FAILURE),
-                Outcome::Refused | Outcome::Done => {}
+                Outcome::Done => {}
+                Outcome::Refused | Outcome::ConditionFailed if exit_on_error => return Ok(ExitCode::FAILURE),
+                Outcome::Refused | Outcome::ConditionFailed => status = ExitCode::FAILURE,
+                Outcome::Exit => {
+                    let is_cut_short = session.report_unfinished_transaction()?;
+                    leave(session.log)?;
+                    return Ok(if is_cut_short { ExitCode::FAILURE } else { status });
+                }
             }
         }
         if matches!(event, Event::Line(_)) {
@@ -237,11 +247,13 @@ fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, E
         if matches!(event, Event::Unreadable(_)) {
             session.abort_multi();
         }
-        let is_cut_short = matches!(event, Event::End) && session.report_unfinished_txn()?;
+        if matches!(event, Event::End) && session.report_unfinished_transaction()? {
+            status = ExitCode::FAILURE;
+        }
         match handle_other_event(event, session)? {
-            Some(status) if !(is_cut_short && exit_on_error) => return Ok(status),
-            None if !exit_on_error => {}
-            _ => return Ok(ExitCode::FAILURE),
+            Some(_) => return Ok(status),
+            None if exit_on_error => return Ok(ExitCode::FAILURE),
+            None => status = ExitCode::FAILURE,
         }
     }
 }

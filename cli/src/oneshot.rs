@@ -4,8 +4,8 @@
 //! the reply.
 //!
 //! The command may stand behind `--`. That form is older, and its results stay as they are: a missing key is the answer
-//! `NOT_FOUND` with status 0, and every failure has status 1. Without `--`, a missing key prints nothing and has status 1,
-//! so that a script can tell it from a value, and failures have the status that `vaylixctl` gives them.
+//! `NOT_FOUND` and a failed condition the answer `false`, both with status 0, and every failure has status 1. Without
+//! `--`, both have status 1, a missing key prints nothing, and failures have the status that `vaylixctl` gives them.
 
 use std::io::{self, IsTerminal, Read as _};
 use std::path::Path;
@@ -17,6 +17,7 @@ use vaylix_proto::text::{Line, TextError, USAGES, parse_line, parse_words};
 use vaylix_proto::{Code, Command, Reply, Retry};
 
 use crate::arguments;
+use crate::condition;
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::options::{Options, Output};
@@ -215,6 +216,13 @@ impl Invocation<'_> {
     }
 
     fn execute(&self, command: &Command, settings: Settings) -> Result<ExitCode, Error> {
+        if !self.has_separator && condition::is_hidden(command) {
+            return self.refuse_usage(
+                "with get, the response does not say whether the version or revision matched: remove get, or \
+                 put -- before the command",
+            );
+        }
+
         let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
         let mut session = match self.open(settings)? {
             Ok(session) => session,
@@ -259,11 +267,16 @@ impl Invocation<'_> {
                  to print one object per key";
             warn("client.command", hint)?;
         }
-        Ok(if self.options.exit_on_false && is_false(&answer) {
-            ExitCode::FAILURE
-        } else {
-            ExitCode::SUCCESS
-        })
+        Ok(if self.is_failure(command, &answer) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    }
+
+    /// Whether an answer that is no refusal still has status 1.
+    fn is_failure(&self, command: &Command, answer: &Answer) -> bool {
+        let Answer::Received { reply: Ok(reply), .. } = answer else { return false };
+        if condition::has_failed(command, reply) {
+            return self.options.exit_on_false || !self.has_separator;
+        }
+        self.options.exit_on_false && *reply == Reply::Bool(false)
     }
 
     /// Whether the user has asked for a format that a list does not have.
@@ -272,16 +285,6 @@ impl Invocation<'_> {
             && !self.renderer.json_replies
             && matches!(command, Command::Range { .. })
             && matches!(answer, Answer::Received { reply: Ok(Reply::Strings(_)), .. })
-    }
-}
-
-/// Whether the answer is `false`, or says that the conditions of a transaction do not hold.
-fn is_false(answer: &Answer) -> bool {
-    match answer {
-        Answer::Received { reply: Ok(Reply::Exec(results)), .. } => {
-            results.first() == Some(&Reply::Bool(false))
-        }
-        answer => matches!(answer, Answer::Received { reply: Ok(Reply::Bool(false)), .. }),
     }
 }
 

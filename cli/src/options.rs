@@ -31,12 +31,12 @@ use crate::tasks::words::is_task_only;
                   file, defaults.\n\n\
                   Exit status:\n  \
                   0  Success\n  \
-                  1  Connection or configuration error, rejected COMMAND, or key not found\n  \
+                  1  Connection or configuration error, rejected command or login, failed condition, or missing key\n  \
                   2  Invalid usage\n  \
                   3  COMMAND failed because no server is reachable\n  \
                   4  COMMAND was sent, but its outcome is unknown\n\n\
-                  If you put -- before COMMAND, a missing key is not an error, and any failed command exits \
-                  with status 1.\n\n\
+                  If you put -- before COMMAND, a missing key and a failed condition are not errors, and any \
+                  failed command exits with status 1.\n\n\
                   Examples:\n  \
                   # Open an interactive prompt\n  \
                   vaylix-client --host db1 --user alice --ask-password\n  \
@@ -105,10 +105,10 @@ pub(crate) struct Options {
     /// Print every response as one line of JSON; log lines go to standard error
     #[arg(long, visible_alias = "json")]
     pub json_replies: bool,
-    /// Exit with status 1 after the first command that fails
+    /// Stop a script at the first command or condition that fails
     #[arg(long)]
     pub exit_on_error: bool,
-    /// Exit with status 1 if COMMAND returns false, for example when its condition is not met
+    /// Exit with status 1 whenever COMMAND returns false, also for `exists` and after --
     #[arg(long, requires = "command")]
     pub exit_on_false: bool,
     /// Read the value for `set KEY` or `setnx KEY` verbatim from this file; use - for standard input

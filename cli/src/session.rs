@@ -14,6 +14,7 @@ use vaylix_proto::text::{self, Line, TextError, TxnLine, USAGES};
 use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 use vaylix_settings::Secret;
 
+use crate::condition;
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::output::{Log, print, print_error, warn};
@@ -56,6 +57,8 @@ pub(crate) struct Session {
     is_multi_aborted: bool,
     /// The refusal of the last command, if it was refused.
     last_refusal: Option<Code>,
+    /// The commands that the server has queued since `multi`.
+    queued: Vec<Command>,
     /// The transaction whose lines are being collected, after `txn`.
     draft: Option<TxnDraft>,
     /// Whether Ctrl-C has ended a watch. From then on the system leaves it to the client what Ctrl-C does.
@@ -94,6 +97,8 @@ pub(crate) enum Answer {
 pub(crate) enum Outcome {
     /// The command was executed.
     Done,
+    /// The command was executed, and a condition of a write did not hold.
+    ConditionFailed,
     /// The parser or the server refused the line; the error has been printed.
     Refused,
     /// The line ends the client.
@@ -122,6 +127,7 @@ impl Session {
             skipped_transaction: None,
             is_multi_aborted: false,
             last_refusal: None,
+            queued: Vec::new(),
             draft: None,
             handles_interrupts: false,
             readiness_checked_at: None,
@@ -266,7 +272,27 @@ impl Session {
         self.last_refusal = answer.refusal();
         print(&self.renderer.show(command, &answer))?;
         self.renderer.warning(command, &answer).map_or(Ok(()), |warning| warn("client.command", &warning))?;
-        Ok(answer.outcome())
+        Ok(self.outcome_of(command, &answer))
+    }
+
+    /// The outcome of a command, where `exec` answers for the commands that were queued.
+    fn outcome_of(&mut self, command: &Command, answer: &Answer) -> Outcome {
+        let Answer::Received { reply: Ok(reply), is_queued } = answer else { return answer.outcome() };
+        if *is_queued {
+            self.queued.push(command.clone());
+            return Outcome::Done;
+        }
+
+        let has_failed = match (command, reply) {
+            (Command::Exec, Reply::Exec(replies)) => {
+                self.queued.iter().zip(replies).any(|(command, reply)| condition::has_failed(command, reply))
+            }
+            _ => condition::has_failed(command, reply),
+        };
+        if matches!(command, Command::Multi | Command::Exec | Command::Discard) {
+            self.queued.clear();
+        }
+        if has_failed { Outcome::ConditionFailed } else { Outcome::Done }
     }
 
     /// Prints keys and their changes until the user presses Ctrl-C.
@@ -325,13 +351,22 @@ impl Session {
         Ok(Outcome::Done)
     }
 
-    /// Reports a transaction whose `commit` has not come by the end of a script. Returns whether there was one.
-    pub(crate) fn report_unfinished_txn(&mut self) -> Result<bool, Error> {
-        let is_unfinished = self.draft.take().is_some();
-        if is_unfinished {
-            self.refuse(Code::TransactionAborted, "transaction aborted: the input ended before `commit`")?;
-        }
-        Ok(is_unfinished)
+    /// Reports a transaction that is still open at the end of a script. Returns whether there was one.
+    pub(crate) fn report_unfinished_transaction(&mut self) -> Result<bool, Error> {
+        let message = if self.draft.take().is_some() {
+            "transaction aborted: the input ended before `commit`"
+        } else if self.in_transaction() {
+            "transaction aborted: the input ended before `exec`"
+        } else {
+            return Ok(false);
+        };
+        self.refuse(Code::TransactionAborted, message)?;
+        Ok(true)
+    }
+
+    /// Whether the server has accepted a login of this session.
+    pub(crate) fn has_logged_in(&self) -> bool {
+        self.cluster.login().is_some()
     }
 
     /// Whether a transaction may be open.
