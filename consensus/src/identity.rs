@@ -52,6 +52,18 @@ impl ClusterId {
         Ok(Self(bits.to_be_bytes()))
     }
 
+    /// This random id, marked as that of the successor of `old`: its second half is that of `old` plus one.
+    ///
+    /// Clients follow a recovery by that mark, so it is part of the protocol. The first half stays random, because
+    /// watch tokens and the etcd API use only that half.
+    #[must_use]
+    pub fn succeeding(self, old: Self) -> Self {
+        let second_half = u128::from(u64::MAX);
+        let random = u128::from_be_bytes(self.0) & !second_half;
+        let lineage = u128::from_be_bytes(old.0).wrapping_add(1) & second_half;
+        Self((random | lineage).to_be_bytes())
+    }
+
     /// `None` for [`NONE`](Self::NONE).
     pub(crate) fn known(self) -> Option<Self> {
         Some(self).filter(|cluster| *cluster != Self::NONE)

@@ -274,7 +274,7 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
             say(&format!("Its old files will be in {undo}, which --from can restore{with}."))?;
         }
         return say(if local.is_standalone() {
-            "Start the server, check its log for the result, and restart your applications."
+            "Start the server, and check its log for the result."
         } else {
             "Start this server, and no other node with old data. Then run this command again to add empty nodes."
         });
@@ -296,7 +296,12 @@ async fn carry_out(local: &LocalNode, intent: &Intent, confirmed: &Plan) -> Resu
 }
 
 fn request(plan: &Plan) -> Result<Request, ServerError> {
-    let new = ClusterId::generate().map_err(ServerError::Randomness)?;
+    let mut new = ClusterId::generate().map_err(ServerError::Randomness)?;
+    // A stopped source may be the copy of a rehearsal, which no client must follow.
+    let is_running = !plan.request.participants.is_empty();
+    if is_running && plan.request.old != ClusterId::NONE {
+        new = new.succeeding(plan.request.old);
+    }
     Ok(plan.confirmed(new, now_ms(), operator()))
 }
 

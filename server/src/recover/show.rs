@@ -204,10 +204,10 @@ pub(super) fn result(survey: &Survey, request: &Request, leader: &Node) -> Strin
             lines.push(format!("To add {0}, run `vaylixctl member add {0} {1}`.", seed.name, seed.address));
         }
     }
-    if voters.len() * 2 <= request.members.len() {
+    let is_successor = request.new == request.new.succeeding(request.old);
+    if !is_successor && voters.len() * 2 <= request.members.len() {
         lines.push(
-            "Restart your applications. A Rust or Python client switches to the new cluster by itself only when most \
-             of the nodes in its URL have joined."
+            "Applications report SRV-107 until you restart them, or most of the nodes in their URL have joined."
                 .to_owned(),
         );
     }
