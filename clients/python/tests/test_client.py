@@ -1,6 +1,5 @@
 """The client for threads, with real servers."""
 
-import contextvars
 import datetime
 import gc
 import os
@@ -16,7 +15,7 @@ from cluster import PASSWORD, USER, Cluster
 from support import SECONDS_MAX, eventually, in_threads, open_files
 
 import vaylix
-from vaylix import Cause, Client, _background, _feeds, _machine, commands, key
+from vaylix import Cause, Client, _feeds, _machine, commands, key
 from vaylix._threads import IDLE_SECONDS
 
 
@@ -135,20 +134,6 @@ def test_a_snapshot_does_not_wait_for_the_thread_of_the_watches(db: Client) -> N
     """That thread logs while it holds its mutex, and a log handler may be slow or read the mirror."""
     with db.mirror("unblocked/") as mirror, db._runtime.watch_mutex:
         in_threads(1, lambda _: mirror.snapshot())
-
-
-def test_a_background_thread_starts_in_the_context_of_the_caller() -> None:
-    """With ``-X thread_inherit_context``, ``Thread.start`` passes that context on to callbacks."""
-    variable = contextvars.ContextVar("variable", default="lost")
-    seen = []
-
-    class Recording(threading.Thread):
-        def start(self) -> None:
-            seen.append(variable.get())
-
-    variable.set("inherited")
-    _background.start(Recording())
-    assert seen == ["inherited"]
 
 
 class Interrupted(Exception):  # noqa: N818 - like KeyboardInterrupt

@@ -1,7 +1,6 @@
 """Leases and locks, with real servers."""
 
 import asyncio
-import gc
 import subprocess
 import sys
 import threading
@@ -55,12 +54,20 @@ def test_keys_end_with_their_lease(db: Client) -> None:
             lease.close()
             assert next(changes).cause is vaylix.Cause.LEASE_ENDED
     assert db.get("lease/a") is None
-    forgotten = db.lease(KEPT_TTL)
-    db.set("lease/b", 1, lease=forgotten)
-    with pytest.warns(RuntimeWarning, match="garbage-collected"):  # noqa: PT031 - the collection gives the warning
-        del forgotten
-        gc.collect()
-    eventually(lambda: db.get("lease/b") is None)
+
+
+def test_what_a_program_forgets_is_held_until_its_client_closes(db: Client, server: Cluster) -> None:
+    with vaylix.connect(server.url()) as worker:
+        with pytest.warns(ResourceWarning, match="was not closed"):
+            token = worker.lock("locks/forgotten", ttl=2 * SECONDS_MAX).token
+        with pytest.warns(ResourceWarning, match="was not closed"):
+            worker.set("lease/forgotten", 1, lease=worker.lease(2 * SECONDS_MAX))
+
+        with pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
+            db.lock("locks/forgotten", timeout=0.5)
+        assert db.call(commands.has_lock("locks/forgotten", token))
+        assert db.get("lease/forgotten") == "1"
+    assert db.get_many(["locks/forgotten", "lease/forgotten"]) == [None, None]
 
 
 def test_one_after_the_other(db: Client) -> None:
@@ -95,7 +102,8 @@ def test_a_waiter_whose_watch_is_silent_learns_that_it_has_the_lock(
         waiter.start()
         eventually(lambda: "waiting=1" in db.call(commands.show_locks())["silent/job"])
     waiter.join(SECONDS_MAX)
-    assert taken[0].token > first.token
+    with taken[0] as second:
+        assert second.token > first.token
 
 
 def test_a_lock_that_another_program_has(db: Client) -> None:
@@ -287,20 +295,16 @@ def test_each_block_of_a_task_takes_the_lock_itself(server: Cluster) -> None:
     asyncio.run(asyncio.wait_for(work(), SECONDS_MAX))
 
 
-def test_what_a_task_forgets_is_given_back(server: Cluster) -> None:
+def test_what_a_task_forgets_is_held_until_its_client_closes(server: Cluster) -> None:
     async def work() -> None:
         async with await vaylix.aio.connect(server.url()) as db:
-            # Neither ends by itself within the time of this test.
-            lease = await db.lease(2 * SECONDS_MAX)
-            await db.set("aio-locks/leased", 1, lease=lease)
-            with pytest.warns(RuntimeWarning, match="garbage-collected"):
-                del lease
-            await db.lock("aio-locks/forgotten", ttl=2 * SECONDS_MAX)
-            gc.collect()
-            async with db.lock("aio-locks/forgotten"):
-                pass
-            while await db.get("aio-locks/leased"):
-                await asyncio.sleep(0.005)
+            async with await vaylix.aio.connect(server.url()) as worker:
+                with pytest.warns(ResourceWarning, match="was not closed"):
+                    await worker.lock("aio-locks/forgotten", ttl=2 * SECONDS_MAX)
+                with pytest.raises(vaylix.UnavailableError, match="another client holds the lock"):
+                    await db.lock("aio-locks/forgotten", timeout=0.5)
+            assert await db.get("aio-locks/forgotten") is None
+
             ended = await db.lease(KEPT_TTL)
             await ended.close()
             with pytest.raises(vaylix.InvalidError, match="no longer active"):
