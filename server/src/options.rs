@@ -612,6 +612,11 @@ pub(crate) struct Provision {
     /// variable is not set, an existing file is kept, and a new one gets the default password.
     #[arg(long)]
     pub(crate) save_password: bool,
+
+    /// Also create this file, for `vaylix --cluster-bootstrap-file`. Later runs with the same --dir do not create
+    /// it again.
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub(crate) bootstrap_file: Option<PathBuf>,
 }
 
 /// Whether generated settings enable TLS.

@@ -41,6 +41,9 @@ const SECRET: &str = "cluster-secret";
 /// The file with the password of the administrator.
 const PASSWORD: &str = "password";
 
+/// Exists once a run has created the bootstrap file, which the nodes delete.
+const BOOTSTRAP_RECORD: &str = "bootstrap-file-created";
+
 /// The file with the authority of `--tls-auto`.
 const AUTOMATIC_AUTHORITY: &str = "auto-ca.pem";
 
@@ -56,6 +59,9 @@ pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
     line(&mut out, "cluster_secret", secret.display());
     if arguments.save_password {
         line(&mut out, "password_file", save_password(dir)?.display());
+    }
+    if let Some(file) = &arguments.bootstrap_file {
+        create_bootstrap_file_once(dir, file)?;
     }
     if !arguments.tls_hosts.is_empty() {
         match (certificates::provide(arguments)?, arguments.settings) {
@@ -97,6 +103,16 @@ fn save_password(dir: &Path) -> Result<PathBuf, ServerError> {
         None => write(&path, DEFAULT_PASSWORD)?,
     }
     Ok(path)
+}
+
+/// A later run must not let nodes that have lost their volumes bootstrap again.
+fn create_bootstrap_file_once(dir: &Path, file: &Path) -> Result<(), ServerError> {
+    let record = dir.join(BOOTSTRAP_RECORD);
+    if exists(&record)? {
+        return Ok(());
+    }
+    write(file, "")?;
+    write(&record, "")
 }
 
 /// Waits for the lock of the directory. It is released when the file is dropped, or when the process ends.

@@ -163,6 +163,19 @@ fn a_provisioned_password_is_kept_until_another_one_is_given() {
 }
 
 #[test]
+fn a_provisioned_bootstrap_file_does_not_return() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("new-cluster");
+    let arguments =
+        ["provision", "--dir", dir.path().to_str().unwrap(), "--bootstrap-file", file.to_str().unwrap()];
+    vaylix(&arguments).pairs();
+    std::fs::remove_file(&file).expect("the first run creates the file");
+
+    vaylix(&arguments).pairs();
+    assert!(!file.exists());
+}
+
+#[test]
 fn provisioned_files_are_created_once_and_kept() {
     let folder = TempDir::new().unwrap();
     let dir = folder.path().join("new/shared");
