@@ -12,6 +12,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) type Response = Result<Result<Reply, ErrorReply>, CallError>;
 
 /// Sends any command.
+#[expect(clippy::result_large_err, reason = "the error type of the client library")]
 pub(crate) async fn call(cluster: &mut Cluster, config: &ClusterConfig, command: &Command) -> Response {
     if !config.connection.linearizable_reads
         || !reads_state(command)

@@ -242,9 +242,10 @@ fn reads_of_a_follower_without_a_majority_need_the_stale_option() {
     // Each command waits for a leader, so they run at the same time.
     std::thread::scope(|scope| {
         for read in reads {
-            scope.spawn(|| {
-                ctl(&at, read).fails(1, &["SRV-036", "--stale"]);
-                ctl(&at, &[read, &["--stale"]].concat()).ok();
+            let at = at.as_str();
+            scope.spawn(move || {
+                ctl(at, read).fails(1, &["SRV-036", "--stale"]);
+                ctl(at, &[read, &["--stale"]].concat()).ok();
             });
         }
         // These requests are no plain reads, so they need the leader itself.
