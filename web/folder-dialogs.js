@@ -8,7 +8,6 @@ import { invalid, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
 import { checkbox, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
 import { planDialog } from "./plan.js";
 
-/** Downloads a file that `vaylixctl key apply FILE --prefix PREFIX` reads. */
 /** The text of a key, or null for other bytes. A flag loses its pause, which each later import would bring back. */
 async function exportedText({ key, value }) {
   const text = asText(fromBase64(value));
@@ -18,6 +17,17 @@ async function exportedText({ key, value }) {
   return (await get(query("/v1/flag", { set, name, withResumed: true }))).resumedJson ?? text;
 }
 
+/** Such keys cannot be left out: no pattern protects them, so an import that prunes would delete them. */
+function refuseUnmaskedPasswords(entries) {
+  const suspected = entries.filter((entry) => entry.isSuspected).map((entry) => visible(entry.key));
+  if (suspected.length === 0) return;
+  throw invalid(
+    `these keys seem to hold passwords, but match no secret pattern: ${suspected.join(", ")}`,
+    "Mask them under History and secrets, or select Include secrets.",
+  );
+}
+
+/** Downloads a file that `vaylixctl key apply FILE --prefix PREFIX` reads. */
 export function exportFolder(prefix) {
   const secrets = checkbox("Include secrets (access is recorded in the audit log)", false);
   const name = `${prefix.replace(/[^\w.-]+/g, "-").replace(/^[-.]+|-$/g, "") || "keys"}.json`;
@@ -38,7 +48,8 @@ export function exportFolder(prefix) {
     ],
     inputs: [],
     async act() {
-      const all = await readFolder(prefix, secrets.box.checked);
+      const all = await readFolder(prefix, secrets.box.checked, !secrets.box.checked);
+      refuseUnmaskedPasswords(all);
       const entries = all.filter((entry) => secrets.box.checked || !entry.secret);
       for (const entry of entries) entry.text = await exportedText(entry);
       const member = ({ key, text }) => {

@@ -153,15 +153,16 @@ async function checkText(prefix) {
 }
 
 /** All keys below a prefix with their values, at one revision: the first state of a watch. Keys with a lease are left out. */
-export async function readFolder(prefix, reveal) {
+export async function readFolder(prefix, reveal, findPasswords) {
   const over = new AbortController();
   const entries = [];
   let [length, outcome] = [0, undefined];
   const event = (name, data) => {
     if (outcome !== undefined) return;
+    const suspected = new Set(data.suspectedKeys);
     // A prefix with * or ? matches more than its own keys.
     for (const entry of (data.keys ?? []).filter((one) => (one.key ?? "").startsWith(prefix) && !one.lease)) {
-      entries.push({ key: "", ...entry });
+      entries.push({ key: "", ...entry, isSuspected: suspected.has(entry.key) });
       length += entry.value?.length ?? 0;
     }
     if (entries.length > FOLDER_KEYS_MAX || length > FOLDER_LENGTH_MAX)
@@ -182,10 +183,8 @@ export async function readFolder(prefix, reveal) {
     if (outcome !== undefined) over.abort();
   };
   try {
-    await listen(query("/v1/watch", { pattern: `${prefix}*`, reveal: reveal || undefined }), {
-      event,
-      signal: over.signal,
-    });
+    const parameters = { pattern: `${prefix}*`, reveal: reveal || undefined, findPasswords };
+    await listen(query("/v1/watch", parameters), { event, signal: over.signal });
   } catch (refusal) {
     outcome ??= refusal;
   }

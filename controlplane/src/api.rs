@@ -326,6 +326,7 @@ fn watch_request(mut parameters: BTreeMap<String, String>) -> Result<WatchReques
             "keysOnly" => request.keys_only = switch("keysOnly", &value)?,
             "skipState" => request.skip_state = switch("skipState", &value)?,
             "reveal" => request.reveal = switch("reveal", &value)?,
+            "findPasswords" => request.find_passwords = switch("findPasswords", &value)?,
             "causes" => request.causes = value.split(',').map(str::to_owned).collect(),
             _ => return Err(query::unknown(&name)),
         }

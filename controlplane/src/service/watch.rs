@@ -8,6 +8,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_fairness::HeldRoom;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
+use vaylix_rules::passwords::is_suspected;
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
@@ -23,12 +24,14 @@ pub(crate) struct KeyWatch {
     watches: Watches,
     /// Whether the values of secrets are left out; none if they are not even marked.
     masks: Option<bool>,
+    finds_passwords: bool,
 }
 
 impl KeyWatch {
     /// Begins it. Its first keys are as current as any other read.
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
         let revealed = (request.reveal && !request.keys_only).then(|| request.pattern.clone());
+        let finds_passwords = request.find_passwords;
         let command = command(request)?;
         let mut auth = auth.clone();
         auth.needs_current_state = true;
@@ -38,7 +41,7 @@ impl KeyWatch {
         if let Some(pattern) = &revealed {
             keys::reveal(&mut caller, "pattern", &[pattern]).await?;
         }
-        Ok(Self { caller, watches, masks: Some(revealed.is_none()) })
+        Ok(Self { caller, watches, masks: Some(revealed.is_none()), finds_passwords })
     }
 
     /// Returns secrets as the read of one named key does.
@@ -82,6 +85,11 @@ impl KeyWatch {
         let mut message = message(header(&self.caller), revision, content?);
         if let Some(masks) = self.masks {
             mark_secrets(&mut message, &self.caller.gateway().managed_prefixes()?, masks);
+        }
+        if self.finds_passwords {
+            let unmasked = message.keys.iter().filter(|entry| !entry.secret);
+            let suspected = unmasked.filter(|entry| is_suspected(&entry.key, &entry.value));
+            message.suspected_keys = suspected.map(|entry| entry.key.clone()).collect();
         }
         Ok(message)
     }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use vaylix_rules::glob::Pattern;
+use vaylix_rules::secrets::usual_patterns;
 
 use super::file::{LITERAL, USUAL, pattern_under};
 use super::model::{Condition, FlagSet, History, Link, Object, Settings, State, privileged};
 use super::slips;
 pub(super) use crate::commands::configuration::prefixes::duration;
-use crate::files::passwords::usual_patterns;
 use crate::render::yaml;
 
 type Fields = Map<String, Value>;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use vaylix_proto::Permission;
 use vaylix_proto::api_token::redact;
 use vaylix_rules::glob::Pattern;
+use vaylix_rules::secrets::usual_patterns;
 use vaylix_settings::Unit;
 
 use super::model::{
@@ -17,7 +18,6 @@ use super::model::{
 };
 use super::slips;
 use crate::error::Error;
-use crate::files::passwords::usual_patterns;
 use crate::files::tree::{Member, Node, check_names};
 use crate::files::{read_trees, shown_path};
 use crate::render::{escaped, yaml};

@@ -12,7 +12,6 @@ mod json;
 mod kind;
 mod like;
 mod overlay;
-pub(crate) mod passwords;
 mod properties;
 mod statement;
 #[cfg(test)]

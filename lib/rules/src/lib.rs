@@ -4,6 +4,7 @@ pub mod flag_sets;
 pub mod glob;
 pub mod limits;
 pub mod owners;
+pub mod passwords;
 pub mod pattern_set;
 #[cfg(test)]
 #[path = "../../../proto/tests/it/random.rs"]

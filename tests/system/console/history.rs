@@ -160,7 +160,11 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text("#compare-counts", "1 difference,");
 
+    node.set("prod/url", b"postgres://shop:sample-1@db1/shop");
     browser.pick("#folder-menu", "Export");
+    browser.click(SUBMIT);
+    browser.await_text("dialog", "match no secret pattern: prod/url");
+    node.run("del prod/url");
     browser.click(SUBMIT);
     browser.await_text("#toast", "3 keys exported; 1 secret omitted");
     let file: Value =

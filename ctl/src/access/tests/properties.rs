@@ -8,12 +8,12 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::TestRunner;
 use vaylix_rules::glob::Pattern;
+use vaylix_rules::secrets::usual_patterns;
 
 use super::{KEEP, cluster, execute, new_cluster, read};
 use crate::access::export::export;
 use crate::access::model::*;
 use crate::access::plan::{Plan, Pruning};
-use crate::files::passwords::usual_patterns;
 use crate::files::tests::fixed_seed;
 
 // Names that YAML would misread, and names that a role and a user share.

@@ -1,9 +1,10 @@
 //! Files that are wrong or incomplete.
 
+use vaylix_rules::secrets::usual_patterns;
+
 use super::{PRUNE, cluster, read, try_read};
 use crate::access::export::export;
 use crate::access::plan::Plan;
-use crate::files::passwords::usual_patterns;
 
 const SHOP: &str = include_str!("../../../../examples/teams/shop.yaml");
 

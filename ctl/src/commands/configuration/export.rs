@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
 use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest, KeyEntry, ListPrefixesRequest};
 use vaylix_flags::Flag;
 use vaylix_proto::Code;
+use vaylix_rules::passwords::is_suspected;
 
 use super::options::{Export, Moment};
 use super::prefixes::{NO_SEPARATOR, deciding, lacks_separator};
@@ -17,7 +17,6 @@ use crate::error::Error;
 use crate::files::Format;
 use crate::files::documents::Choice;
 use crate::files::export::{Skipped, Target, Values};
-use crate::files::passwords::looks_like_password;
 use crate::output::print_status;
 use crate::render::{bytes, escaped, keys};
 
@@ -43,7 +42,8 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     if !choice.reveal {
         refuse_unmasked_passwords(entries.values())?;
     }
-    let has_secrets = choice.reveal && entries.values().any(|entry| entry.secret || is_suspected(entry));
+    let has_secrets =
+        choice.reveal && entries.values().any(|entry| entry.secret || is_suspected(&entry.key, &entry.value));
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
     let mut skipped = Vec::new();
     if let Some(secret) = entries.values().find(|entry| entry.secret && !choice.reveal) {
@@ -95,7 +95,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
 /// `--skip-secrets` cannot leave such keys out: no pattern protects them, so an apply of the export with
 /// `--prune` would delete them.
 fn refuse_unmasked_passwords<'a>(entries: impl Iterator<Item = &'a KeyEntry>) -> Result<(), Error> {
-    let suspected = entries.filter(|entry| !entry.secret && is_suspected(entry));
+    let suspected = entries.filter(|entry| !entry.secret && is_suspected(&entry.key, &entry.value));
     let names = Vec::from_iter(suspected.map(|entry| escaped(&entry.key)));
     if names.is_empty() {
         return Ok(());
@@ -105,17 +105,6 @@ fn refuse_unmasked_passwords<'a>(entries: impl Iterator<Item = &'a KeyEntry>) ->
          prefix set PREFIX --secret PATTERN`, or export them with --reveal",
         names.join(", ")
     )))
-}
-
-fn is_suspected(entry: &KeyEntry) -> bool {
-    let Ok(text) = str::from_utf8(&entry.value) else { return false };
-    // The name of a switch such as `reset-password` says nothing about its definition.
-    looks_like_password(&entry.key, text) && (!is_boolean_flag(text) || looks_like_password("", text))
-}
-
-fn is_boolean_flag(text: &str) -> bool {
-    let Ok(flag) = serde_json::from_str::<Value>(text) else { return false };
-    flag["variants"].as_object().is_some_and(|variants| variants.values().all(Value::is_boolean))
 }
 
 /// The names whose text an apply with `--skip-secrets` would store, skip or refuse. The leader judges, so no

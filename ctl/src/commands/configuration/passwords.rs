@@ -2,10 +2,10 @@
 
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::{ApplyResponse, ShownValue};
+use vaylix_rules::passwords::looks_like_password;
 
 use super::options::Shown;
 use crate::error::Error;
-use crate::files::passwords::looks_like_password;
 use crate::output::print_status;
 use crate::render;
 

@@ -5,13 +5,13 @@ use std::io::{self, IsTerminal as _};
 use serde::Serialize;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
+use vaylix_rules::secrets::usual_patterns;
 
 use super::options::{PrefixSettings, PrefixVerb, Retention};
 use crate::commands::key_name::warn_of_escapes;
 use crate::commands::{Session, usage};
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::files::passwords::usual_patterns;
 use crate::output::{can_ask, print_status};
 use crate::render::table::table;
 use crate::render::{bytes, escaped, keys, or_none, quoted, time, yes_or_no};

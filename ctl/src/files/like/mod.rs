@@ -21,9 +21,10 @@ use std::path::Path;
 use self::base::{Base, Overlay};
 use self::places::{Places, places};
 use self::retype::Retyping;
+use vaylix_rules::passwords::is_harmless;
+
 use super::documents::{Choice, Chosen, Document, Part};
 use super::export::{Skipped, Values};
-use super::passwords::is_harmless;
 use super::tree::{Node, check_names};
 use super::{Format, read_bytes};
 

@@ -1,7 +1,8 @@
 //! How passwords are told from other values.
 
-pub(crate) use vaylix_rules::secrets::usual_patterns;
-use vaylix_rules::secrets::{USUAL_ENDINGS, USUAL_FOLDERS, USUAL_WORD};
+use serde_json::Value;
+
+use crate::secrets::{USUAL_ENDINGS, USUAL_FOLDERS, USUAL_WORD};
 
 /// Endings that get no pattern, because a prefix has at most 32, and needs some of its own.
 const RARE_ENDINGS: [&str; 5] = ["requirepass", "accountkey", "master?key", "api?keys", "password.txt"];
@@ -9,7 +10,22 @@ const RARE_ENDINGS: [&str; 5] = ["requirepass", "accountkey", "master?key", "api
 /// The usual separators of names.
 const SEPARATORS: [char; 4] = ['/', '.', ':', '_'];
 
-pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
+/// Whether an export must refuse this value, unless a pattern masks it or the user asks for secrets.
+#[must_use]
+pub fn is_suspected(key: &str, value: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(value) else { return false };
+    // The name of a switch such as `reset-password` says nothing about its definition.
+    looks_like_password(key, text) && (!is_boolean_flag(text) || looks_like_password("", text))
+}
+
+fn is_boolean_flag(text: &str) -> bool {
+    let Ok(flag) = serde_json::from_str::<Value>(text) else { return false };
+    flag["variants"].as_object().is_some_and(|variants| variants.values().all(Value::is_boolean))
+}
+
+/// Whether the name of a key, or a name or an address in its value, suggests a password.
+#[must_use]
+pub fn looks_like_password(key: &str, value: &str) -> bool {
     if is_harmless(value) {
         return false;
     }
@@ -26,7 +42,8 @@ pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
 }
 
 /// Whether a text gives no password away. This guess only hides values, in plans and in copies of a file.
-pub(super) fn is_harmless(text: &str) -> bool {
+#[must_use]
+pub fn is_harmless(text: &str) -> bool {
     let variable = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
     // Behind `:?` stands a message. Behind another colon stands a default, which may be a password.
     let name = variable.map(|inner| inner.split_once(":?").map_or(inner, |(name, _)| name));
