@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::BodyExt as _;
 use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -65,6 +65,9 @@ async fn answer(
     request: Request<Body>,
 ) -> Result<Response> {
     let (mut head, body) = request.into_parts();
+    if !head.method.is_safe() {
+        refuse_preconditions(&head.headers)?;
+    }
     let path = RawPathParams::from_request_parts(&mut head, &()).await;
     let path = path.map_err(|rejection| ApiError::field("path", rejection.body_text()));
     let key = |path: RawPathParams| path.iter().next().map_or("", |(_, key)| key).to_owned();
@@ -81,6 +84,17 @@ async fn answer(
     }
     let request = read(operation, path, parameters, &body.to_bytes())?;
     (operation.run)(operation, auth, EncodedRequest::Json(request)).await.map(response)
+}
+
+/// A client that sends one of these headers would take an unconditional write for a conditional one.
+fn refuse_preconditions(headers: &HeaderMap) -> Result<()> {
+    for name in ["if-match", "if-none-match", "if-unmodified-since"] {
+        if headers.contains_key(name) {
+            let advice = "this header is not supported; to change a key on a condition, use expectedRevision";
+            return Err(ApiError::field(name, advice));
+        }
+    }
+    Ok(())
 }
 
 fn response(body: Bytes) -> Response {

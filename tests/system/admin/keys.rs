@@ -416,3 +416,22 @@ fn slashes_in_a_path_and_a_byte_order_mark_are_accepted() {
     assert_eq!(call(&server, "GET", "/v1/keys/a%2Fb", "").1["entry"]["text"], "x");
     assert_eq!(call(&server, "DELETE", "/v1/keys/a/b?expectedVersion=1", "").0, 200);
 }
+
+#[test]
+fn a_write_with_a_conditional_header_is_not_made_unconditionally() {
+    let server = Server::start(&[]).unwrap();
+    assert_eq!(call(&server, "PUT", "/v1/keys/a", r#"{"text":"first"}"#).0, 200);
+    let basic = http::basic(ADMIN.0, ADMIN.1);
+    let status_of = |method: &str, path: &str, condition: (&str, &str)| {
+        let headers = [("authorization", basic.as_str()), condition];
+        let body: &[u8] = if method == "PUT" { b"second" } else { b"" };
+        http::request(server.admin_address().unwrap(), method, path, &headers, body).unwrap().status
+    };
+
+    for condition in [("if-match", "\"7\""), ("if-none-match", "*")] {
+        assert_eq!(status_of("PUT", "/v1/keys/a?raw", condition), 400);
+        assert_eq!(status_of("DELETE", "/v1/keys/a", condition), 400);
+    }
+    assert_eq!(status_of("GET", "/v1/keys/a?raw", ("if-none-match", "\"7\"")), 200);
+    assert_eq!(call(&server, "GET", "/v1/keys/a", "").1["entry"]["text"], "first");
+}
