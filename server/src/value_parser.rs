@@ -8,6 +8,9 @@ use clap::{Arg, Command, Error, ValueEnum};
 use vaylix_http::Network;
 use vaylix_settings::{Secret, Unit, ValueError, clean, number, timestamp};
 
+/// A century. A longer time means "never" too, but would overflow when it is added to a clock.
+const DURATION_SECONDS_MAX: u64 = 100 * 365 * 24 * 60 * 60;
+
 /// A parser for words, which gets them without what surrounds them.
 #[derive(Clone)]
 pub(crate) struct Words<T: ValueEnum + Clone + Send + Sync + 'static>(EnumValueParser<T>);
@@ -35,16 +38,22 @@ pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|value| vaylix_settings::path(&value))
 }
 
-/// A number in `unit`, which is that of a plain number, between `min` and `max`.
+/// A number in `unit`, which is that of a plain number, between `min` and `max`. A duration is cut to a century.
 pub(crate) fn between<T: TryFrom<u64>>(
     unit: Unit,
     min: u64,
     max: u64,
 ) -> impl Fn(&str) -> Result<T, String> + Clone {
+    let effective_max = match unit {
+        Unit::Seconds => DURATION_SECONDS_MAX,
+        Unit::Milliseconds => DURATION_SECONDS_MAX * 1000,
+        Unit::Count | Unit::Bytes | Unit::Days => u64::MAX,
+    };
     move |text| match number(text, unit).map_err(|error| error.to_string())? {
         found if found < min => Err(format!("expected at least {min}")),
         found if found > max => Err(format!("expected at most {max}")),
-        found => T::try_from(found).map_err(|_| "the number is too large for this platform".to_owned()),
+        found => T::try_from(found.min(effective_max))
+            .map_err(|_| "the number is too large for this platform".to_owned()),
     }
 }
 

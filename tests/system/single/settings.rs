@@ -256,3 +256,25 @@ fn wrong_settings_end_with_status_2_and_the_remedy() {
         assert!(!data_dir.exists(), "{flags:?}");
     }
 }
+
+#[test]
+fn the_longest_durations_mean_never() {
+    let options = [
+        "--snapshot-interval-seconds",
+        "--expiration-sweep-interval-seconds",
+        "--pitr-retain-seconds",
+        "--idle-timeout-seconds",
+        "--handshake-timeout-ms",
+        "--transaction-max-seconds",
+        "--auth-failure-window-seconds",
+        "--auth-lockout-seconds",
+        "--shutdown-wait-seconds",
+    ];
+    let longest = u64::MAX.to_string();
+    let flags: Vec<_> = options.into_iter().flat_map(|option| [option, &longest]).collect();
+    let server = Server::start(&flags).unwrap();
+
+    let mut connection = Connection::login(server.address()).unwrap();
+    assert_eq!(connection.call(&set_command("k", "v")).unwrap(), Ok(Reply::Ok));
+    assert_eq!(connection.call(&Request::Save).unwrap(), Ok(Reply::Ok));
+}
