@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,7 +18,10 @@ use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig as _
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
-use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter as _};
+use opentelemetry_sdk::trace::{
+    BatchConfig, BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider, SpanData,
+    SpanExporter as _,
+};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tracing::{Metadata, Subscriber};
@@ -31,22 +36,63 @@ use crate::trace::TraceIdGenerator;
 /// How long a stop waits for the collector to accept the last spans.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
 
+/// The SDK allocates the memory for a whole queue at its start.
+const SPANS_MAX: usize = 1_000_000;
+/// The defaults of the OpenTelemetry specification.
+const QUEUED_SPANS_DEFAULT: usize = 2048;
+const BATCH_SPANS_DEFAULT: usize = 512;
+const BATCH_DELAY_MS_DEFAULT: u64 = 5000;
+
 const SERVICE_NAME: &str = "service.name";
 const SERVICE_VERSION: &str = "service.version";
 const INSTANCE_ID: &str = "service.instance.id";
 
-/// The variables that the SDK does not read, or whose value it would repeat in an error.
+/// The variables that the SDK does not read or does not check, or whose value it would repeat in an error.
 ///
-/// The SDK reads the others itself: headers, the timeout, the sampler and the sizes of batches.
+/// The SDK reads the headers and the timeout itself.
 #[derive(Debug)]
 pub struct Settings {
     /// Without a login.
     endpoint: String,
     service_name: Option<String>,
+    sampler: Sampler,
+    batches: Batches,
     /// The authorities that certify the collector, instead of those of the system.
     authorities: Option<PathBuf>,
     /// What the environment asks for and this release does not do.
     warning: Option<String>,
+}
+
+/// How spans wait for their export.
+#[derive(Debug)]
+struct Batches {
+    queued_spans_max: usize,
+    spans_max: usize,
+    delay: Duration,
+}
+
+impl Batches {
+    fn read(variable: impl Fn(&str) -> Variable) -> Result<Self, SettingsError> {
+        let spans = |name| variable(name).number(&(1..=SPANS_MAX), "expected a number from 1 to 1000000");
+        let queued_spans_max = spans("OTEL_BSP_MAX_QUEUE_SIZE")?.unwrap_or(QUEUED_SPANS_DEFAULT);
+        let spans_max = spans("OTEL_BSP_MAX_EXPORT_BATCH_SIZE")?.unwrap_or(BATCH_SPANS_DEFAULT);
+        // Without a delay, the SDK's thread would never sleep.
+        let delay_ms =
+            variable("OTEL_BSP_SCHEDULE_DELAY").number(&(1..=u64::MAX), "expected at least 1 millisecond")?;
+        Ok(Self {
+            queued_spans_max,
+            spans_max: spans_max.min(queued_spans_max),
+            delay: Duration::from_millis(delay_ms.unwrap_or(BATCH_DELAY_MS_DEFAULT)),
+        })
+    }
+
+    fn config(&self) -> BatchConfig {
+        BatchConfigBuilder::default()
+            .with_max_queue_size(self.queued_spans_max)
+            .with_max_export_batch_size(self.spans_max)
+            .with_scheduled_delay(self.delay)
+            .build()
+    }
 }
 
 /// The environment asks for something that is not supported.
@@ -83,8 +129,8 @@ impl Settings {
     /// counts as not set.
     ///
     /// # Errors
-    /// [`SettingsError`] for an unsupported protocol or exporter, and for an invalid endpoint: the SDK would
-    /// continue without a message, and without spans.
+    /// [`SettingsError`] for an unsupported protocol, exporter or sampler, and for an invalid endpoint or number. The
+    /// SDK would continue without a message, and send either no spans or all of them.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, SettingsError> {
         let read = |name: &str| {
             variable(name).map(|value| clean(&value).to_owned()).filter(|value| !value.is_empty())
@@ -116,6 +162,8 @@ impl Settings {
         Ok(Some(Self {
             endpoint: address,
             service_name: read("OTEL_SERVICE_NAME"),
+            sampler: sampler(single("OTEL_TRACES_SAMPLER"), single("OTEL_TRACES_SAMPLER_ARG"))?,
+            batches: Batches::read(single)?,
             authorities: otlp("CERTIFICATE").value.map(PathBuf::from),
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         }))
@@ -161,9 +209,40 @@ impl Variable {
         if self.value.is_none() || self.is(word) { Ok(()) } else { Err(self.refusal(advice)) }
     }
 
+    fn number<N: FromStr + PartialOrd>(
+        self,
+        range: &RangeInclusive<N>,
+        advice: &'static str,
+    ) -> Result<Option<N>, SettingsError> {
+        let Some(text) = &self.value else { return Ok(None) };
+        match text.parse() {
+            Ok(number) if range.contains(&number) => Ok(Some(number)),
+            Ok(_) | Err(_) => Err(self.refusal(advice)),
+        }
+    }
+
     fn refusal(self, advice: &'static str) -> SettingsError {
         SettingsError { variable: self.name, value: shown(&self.value.unwrap_or_default()), advice }
     }
+}
+
+fn sampler(name: Variable, ratio: Variable) -> Result<Sampler, SettingsError> {
+    let word = name.value.as_deref().unwrap_or("parentbased_always_on").to_ascii_lowercase();
+    let of_root_spans = word.strip_prefix("parentbased_");
+    let sampler = match of_root_spans.unwrap_or(&word) {
+        "always_on" => Sampler::AlwaysOn,
+        "always_off" => Sampler::AlwaysOff,
+        "traceidratio" => {
+            let ratio = ratio.number(&(0.0..=1.0), "expected a ratio from 0 to 1")?;
+            Sampler::TraceIdRatioBased(ratio.unwrap_or(1.0))
+        }
+        _ => {
+            let advice =
+                "expected always_on, always_off or traceidratio, optionally with the prefix parentbased_";
+            return Err(name.refusal(advice));
+        }
+    };
+    Ok(if of_root_spans.is_some() { Sampler::ParentBased(Box::new(sampler)) } else { sampler })
 }
 
 /// The address without `user:password@`, which gRPC has no use for, and which the library would log.
@@ -230,8 +309,10 @@ impl Telemetry {
             lost: AtomicU64::new(0),
         });
         let exporter = Exporter { connection: Arc::clone(&connection), runtime: runtime.handle().clone() };
+        let processor = BatchSpanProcessor::builder(exporter).with_batch_config(settings.batches.config());
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(exporter)
+            .with_span_processor(processor.build())
+            .with_sampler(settings.sampler.clone())
             .with_id_generator(TraceIdGenerator::default())
             .with_resource(resource)
             .build();
@@ -436,6 +517,25 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "grpc"),
         ];
         assert!(read(&both).unwrap().is_some(), "what is said of traces counts");
+    }
+
+    #[test]
+    fn the_sampler_and_the_numbers_are_cleaned() {
+        let given = [
+            ENDPOINT,
+            ("OTEL_TRACES_SAMPLER", "'ParentBased_TraceIdRatio'"),
+            ("OTEL_TRACES_SAMPLER_ARG", " 0.25"),
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "7\r"),
+        ];
+        let Settings { sampler, batches, .. } = read(&given).unwrap().unwrap();
+        assert_eq!(format!("{sampler:?}"), "ParentBased(TraceIdRatioBased(0.25))");
+        assert_eq!((batches.queued_spans_max, batches.spans_max), (7, 7));
+
+        for ratio in ["1%", "0,01", "10", "NaN"] {
+            let given =
+                [ENDPOINT, ("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", ratio)];
+            assert!(read(&given).is_err(), "{ratio}");
+        }
     }
 
     #[test]

@@ -327,6 +327,9 @@ fn invalid_settings_prevent_the_start() {
     for (endpoint, variable, expected) in [
         (plain.as_str(), "OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf", "OTEL_EXPORTER_OTLP_PROTOCOL"),
         (&plain, "OTEL_TRACES_EXPORTER=zipkin", "OTEL_TRACES_EXPORTER"),
+        (&plain, "OTEL_TRACES_SAMPLER=never", "OTEL_TRACES_SAMPLER"),
+        (&plain, "OTEL_BSP_MAX_QUEUE_SIZE=99999999999", "OTEL_BSP_MAX_QUEUE_SIZE"),
+        (&plain, "OTEL_BSP_SCHEDULE_DELAY=0", "OTEL_BSP_SCHEDULE_DELAY"),
         ("not an address", FAST, "OTEL_EXPORTER_OTLP_ENDPOINT"),
         (&encrypted, "OTEL_EXPORTER_OTLP_CERTIFICATE=/nowhere", "OTEL_EXPORTER_OTLP_CERTIFICATE"),
     ] {
