@@ -164,18 +164,12 @@ impl Issuers {
     /// there is such a rule. From feature level 9 on, the reset [applies to all rules](Policy::is_reset).
     pub fn reset_rule<'a>(&'a self, caller: &'a mut Caller, id: Text) -> CallFuture<'a, bool> {
         let operation = Operation::audited(OperationKind::ResetTrustRule, "trust_reset", &[("rule", &id)]);
-        change(caller, operation, move |update| {
-            let Policy { trust_rules, users, tokens, .. } = &mut update.next;
-            let Some(rule) = trust_rules.get_mut(&id) else { return Ok(false) };
-            rule.reset_at_ms = rule.reset_at_ms.max(now_ms());
-            let has_rule = |name: &str| {
-                users
-                    .get(name)
-                    .and_then(|user| user.person.as_ref())
-                    .is_some_and(|person| person.rules.contains(&*id))
-            };
-            tokens.retain(|_, token| !has_rule(&token.user));
-            Ok(true)
+        Box::pin(async move {
+            // The change itself refuses and audits a caller without the permission.
+            let is_permitted = caller.check_permission(OperationKind::ResetTrustRule).is_ok();
+            let issuer_ms = if is_permitted { self.issuer_time_ms(&id).await? } else { 0 };
+            change(caller, operation, move |update| Ok(reset(&mut update.next, &id, issuer_ms.max(now_ms()))))
+                .await
         })
     }
 
@@ -224,6 +218,22 @@ fn change<'a>(
         let reply = if matches!(changed, Ok(false)) { Reply::NotFound } else { Reply::Ok };
         caller.or_leader(context.conclude_as(reply, changed.map_err(Into::into))).await
     })
+}
+
+/// Returns whether the rule exists.
+fn reset(policy: &mut Policy, id: &Text, time_ms: u64) -> bool {
+    let Policy { trust_rules, users, tokens, .. } = policy;
+    let Some(rule) = trust_rules.get_mut(id) else { return false };
+    rule.reset_at_ms = rule.reset_at_ms.max(time_ms);
+
+    let has_rule = |name: &str| {
+        users
+            .get(name)
+            .and_then(|user| user.person.as_ref())
+            .is_some_and(|person| person.rules.contains(&**id))
+    };
+    tokens.retain(|_, token| !has_rule(&token.user));
+    true
 }
 
 pub(super) fn put_issuer(policy: &mut Policy, name: &Text, issuer: &Issuer) -> Result<(), ErrorReply> {

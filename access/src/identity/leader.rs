@@ -35,6 +35,10 @@ pub(super) enum Request {
     },
     /// Revokes these tokens, if they are from single sign-ons.
     Revoke(Vec<String>),
+    /// The time of the issuer whose keys have these fingerprints. The leader asks this of the other members.
+    IssuerTime {
+        keys: Vec<String>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,6 +47,7 @@ pub(super) enum Response {
     Pending,
     SignedOn(SignedOn),
     Revoked(usize),
+    IssuerTimeMs(u64),
 }
 
 impl Response {
@@ -67,7 +72,7 @@ impl Issuers {
     }
 
     async fn lead(&self, request: Request) -> Result<Response, ErrorReply> {
-        if !self.gateway.node.is_leader() {
+        if !matches!(request, Request::IssuerTime { .. }) && !self.gateway.node.is_leader() {
             return Err(errors::not_leader(None));
         }
         Ok(match request {
@@ -76,6 +81,9 @@ impl Issuers {
             Request::SignOn { redemption, request_id, connection_id, peer } => {
                 let connection = Listener::ControlPlane.connection(connection_id, peer);
                 Response::SignedOn(Box::pin(self.sign_on(connection, request_id, redemption)).await?)
+            }
+            Request::IssuerTime { keys } => {
+                Response::IssuerTimeMs(self.gateway.auth.jwts.issuer_clocks.now_ms(&keys))
             }
             Request::Revoke(ids) => {
                 let revoked = self.change_as_node(|update| {

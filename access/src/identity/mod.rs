@@ -16,6 +16,7 @@
 //! | `explanation` | says why a token is or is not accepted |
 //! | `provider` | sends the HTTPS requests |
 //! | `rotation` | keeps the stored keys current |
+//! | `reset_time` | finds the issuer's time for a reset |
 //! | `sign_on` | the authorization code flow |
 //! | `people` | the users and tokens that it creates |
 //! | `leader` | what followers ask of the leader |
@@ -28,6 +29,7 @@ mod matching;
 mod owners;
 mod people;
 mod provider;
+mod reset_time;
 mod rotation;
 mod sign_on;
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::core::auth::jwt::{Accepted, Rejection};
 use crate::core::convert::now_ms;
 
 /// How far the clocks of an issuer and a node may differ.
-const LEEWAY_SECONDS: u64 = 60;
+pub(super) const LEEWAY_SECONDS: u64 = 60;
 
 /// Signatures that one token can make a node check.
 const KEYS_TRIED_MAX: usize = 64;

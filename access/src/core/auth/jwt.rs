@@ -15,6 +15,7 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, Text};
 
 use super::api_token;
+use super::issuer_clocks::IssuerClocks;
 use crate::core::convert::now_ms;
 use crate::core::request::AuditedResponse;
 use crate::core::request::admission::Login;
@@ -84,6 +85,7 @@ pub(crate) struct Jwts {
     verified: RwLock<HashMap<[u8; 32], Arc<Accepted>>>,
     /// The earliest expiry among the logins that were checked since the last one passed; 0 for none.
     next_expiry_ms: AtomicU64,
+    pub(crate) issuer_clocks: IssuerClocks,
 }
 
 impl Jwts {
@@ -164,6 +166,7 @@ pub(super) async fn log_in(
             Err(rejection.reply(Code::AuthenticationFailed))
         }
         Ok(Some(Ok(accepted))) => {
+            gateway.auth.jwts.issuer_clocks.observe(&accepted.proof);
             details.details.extend_from_slice(&accepted.details);
             identity(gateway, &accepted).map(|identity| (identity, accepted))
         }
@@ -217,6 +220,7 @@ fn remember(
     digest: [u8; 32],
     accepted: Accepted,
 ) -> Result<(Arc<Accepted>, Identity), ErrorReply> {
+    gateway.auth.jwts.issuer_clocks.observe(&accepted.proof);
     let identity = identity(gateway, &accepted)?;
     let accepted = Arc::new(accepted);
     let mut verified = gateway.auth.jwts.verified.write();

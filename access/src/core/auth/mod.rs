@@ -8,6 +8,7 @@ pub(crate) mod cache_sharing;
 pub(crate) mod claimed_name;
 pub(crate) mod confirmation;
 mod hash_queues;
+mod issuer_clocks;
 pub(crate) mod jwt;
 pub(crate) mod lockout;
 pub(crate) mod password;

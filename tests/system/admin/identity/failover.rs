@@ -7,12 +7,12 @@ use vaylix_client::{Client, Event, Lock, Watch, key};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::{Cluster, Server, wait};
 
-use super::provider::Provider;
+use super::provider::{Provider, now};
 use super::{
     await_event, await_refusal, create_user, remove_rule, set_issuer, settled_user_of, trust, user_of,
 };
 use crate::support::{caught_up_leader, cluster_with_failover, run};
-use crate::tokens::by_token;
+use crate::tokens::{by_token, change};
 
 /// A program that holds a lock and watches a key.
 struct Program {
@@ -105,4 +105,29 @@ fn a_lock_and_a_watch_outlive_renewals_a_rotation_and_a_failover_and_a_restart_n
     }
     remove_rule(servers(&cluster)[follower], &rule);
     await_refusal(&servers(&cluster), &token);
+}
+
+#[test]
+fn a_reset_follows_an_issuer_whose_clock_is_ahead() {
+    let provider = Provider::start();
+    let cluster = Cluster::start(3, &[]);
+    let leader = caught_up_leader(&cluster);
+    let all = servers(&cluster);
+    let follower = all[(leader + 1) % 3];
+    create_user(follower, "shop");
+    set_issuer(follower, &provider);
+    let rule = trust(follower, ("sub", "web"), "user", "shop");
+
+    // Only a follower sees that the clock is ahead.
+    let issued_at = now() + 40;
+    let stolen = provider.token(&json!({ "iat": issued_at }));
+    let unused = provider.token(&json!({ "iat": issued_at, "jti": "unused" }));
+    assert_eq!(settled_user_of(follower, &stolen).as_deref(), Ok("shop"));
+
+    change(all[leader], "POST", &format!("/v1/trust/{rule}/reset"), json!({}));
+    for token in [&stolen, &unused] {
+        assert_eq!(settled_user_of(all[leader], token).unwrap_err(), "SRV-007");
+    }
+    let later = provider.token(&json!({ "iat": now() + 42 }));
+    assert_eq!(settled_user_of(all[leader], &later).as_deref(), Ok("shop"));
 }
