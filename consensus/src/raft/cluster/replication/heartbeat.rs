@@ -220,7 +220,8 @@ impl Replication {
             done = timeout(self.local.quorum_timeout(), confirmed.wait_for(is_confirmed)) => {
                 done.map(drop).map_err(|_elapsed| ReadError::Unconfirmed)?;
             }
-            () = self.local.state.wait_until_lost(leadership) => {}
+            // On another thread, `may_write` can still name the leadership when this wait ends.
+            () = self.local.state.wait_until_lost(leadership) => return Err(self.local.not_leader()),
         }
         if state.may_write() == Some(leadership) { Ok(index) } else { Err(self.local.not_leader()) }
     }
