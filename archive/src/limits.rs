@@ -65,8 +65,8 @@ pub(crate) const REQUEST_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long uploads wait for the heads of old objects. The leader reads the rest beside them.
 pub(crate) const PAST_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The time between idle marks while the store does not delete them.
-pub(crate) const UNDELETED_MARK_INTERVAL: Duration = Duration::from_secs(3600);
+/// A reader first looks for an idle mark of this age. A store that refuses deletes gains a mark each minute.
+pub(crate) const RECENT_MARK_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 /// A cluster was a rehearsal if it ran for no longer than the first of these, and an older one took writes the second
 /// after its end.
 pub(crate) const REHEARSAL_MS_MAX: u64 = 24 * 60 * 60 * 1000;

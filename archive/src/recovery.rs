@@ -1,17 +1,11 @@
 //! The archive as the source of `vaylix recover`: what the plan shows, and the restore that it has pinned.
 
-use std::time::Duration;
-
 use vaylix_consensus::ClusterId;
-use vaylix_consensus::recover::{
-    ARCHIVE_SILENCE_MS, Archived, FromArchive, Position, ReadableEnd, Rebuilt, Request, Wanted,
-};
+use vaylix_consensus::recover::{Archived, FromArchive, Position, ReadableEnd, Rebuilt, Request, Wanted};
 use vaylix_engine::progress::ProgressTracker;
-use vaylix_settings::timestamp::now_ms;
 
 use crate::error::{Error, Result};
-use crate::folder::{Archive, Folder, IDLE, ObjectHead, RestoredFrom};
-use crate::limits::UNDELETED_MARK_INTERVAL;
+use crate::folder::{Archive, Folder, ObjectHead, RestoredFrom};
 use crate::lineage::Life;
 use crate::moment::{Clock, Moment};
 use crate::origin::{Rebuild, encode_with_request, require_present};
@@ -109,15 +103,6 @@ impl RecoverySource {
             None => false,
         };
 
-        if is_own && wanted.surveyed != Some(folder.cluster) && folder.may_be_between_marks(&life)? {
-            warnings.push(format!(
-                "cluster {} may still be running: it was idle at {}, and an idle cluster uploads only once an hour \
-                 to a store that refuses deletes. Make sure that it has stopped",
-                folder.cluster,
-                shown_time(life.last_ms)
-            ));
-        }
-
         Ok(Archived {
             location: archive.location.to_string(),
             cluster: folder.cluster,
@@ -212,20 +197,6 @@ impl RecoverySource {
 }
 
 impl Folder {
-    /// Whether the silence of this cluster proves nothing, because the store keeps old marks and the next one is not
-    /// overdue. A refusal would delay the rebuild after a real disaster by up to an hour.
-    fn may_be_between_marks(&self, life: &Life) -> Result<bool> {
-        let overdue_ms = life.last_ms.saturating_add(ARCHIVE_SILENCE_MS);
-        let is_overdue =
-            Duration::from_millis(now_ms().saturating_sub(overdue_ms)) >= UNDELETED_MARK_INTERVAL;
-        if is_overdue || self.all(IDLE)?.len() < 2 {
-            return Ok(false);
-        }
-
-        // After any other upload, the next mark follows at the usual interval.
-        Ok(self.last_mark()?.is_some_and(|mark| mark.written_ms() == life.last_ms))
-    }
-
     /// The head of the readable object with the last entry.
     fn end(&self) -> Result<Option<ObjectHead>> {
         let bases = self.bases()?;

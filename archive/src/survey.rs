@@ -8,7 +8,7 @@ use vaylix_settings::timestamp::now_ms;
 use crate::error::{Error, Result};
 use crate::folder::{Chain, Drill, Folder, IDLE, LOG, Object, ObjectHead, RestoredFrom};
 use crate::inspection::Inspection;
-use crate::limits::{LOG_ENTRIES_MAX, TAIL_OBJECTS_MAX};
+use crate::limits::{LOG_ENTRIES_MAX, RECENT_MARK_AGE_MS, TAIL_OBJECTS_MAX};
 use crate::moment::FUTURE_MS;
 
 /// Every time from the first to the second can be restored, in milliseconds since 1970.
@@ -131,13 +131,27 @@ impl Folder {
     pub(crate) fn last_mark(&self) -> Result<Option<ObjectHead>> {
         // The leader may replace the mark between the listing and the read.
         for _ in 0..2 {
-            let Some(mark) = self.all(IDLE)?.pop() else { break };
+            let Some(mark) = self.find_last_mark()? else { break };
             match self.head(&mark) {
                 Err(error) if error.is_of_object() => {}
                 head => return head.map(Some),
             }
         }
         Ok(None)
+    }
+
+    fn find_last_mark(&self) -> Result<Option<Object>> {
+        let mut last = None;
+        for first_ms in [now_ms().saturating_sub(RECENT_MARK_AGE_MS), 0] {
+            self.list(IDLE, first_ms, |mut page| {
+                last = page.pop();
+                Ok(ControlFlow::Continue(()))
+            })?;
+            if last.is_some() {
+                break;
+            }
+        }
+        Ok(last)
     }
 
     /// Lists the log from the object that may have the entry `base` on.

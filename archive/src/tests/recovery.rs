@@ -237,25 +237,22 @@ fn a_copy_of_the_own_archive_counts_as_the_own_one() {
 }
 
 #[test]
-fn a_plan_warns_of_an_idle_cluster_on_a_store_that_refuses_deletes() {
+fn an_idle_cluster_keeps_uploading_to_a_store_that_refuses_deletes() {
     let site = Site::new();
-    let node = site.start("a");
-    let warnings = || describe(&site, Some(site.archive(&[1])), None).unwrap().warnings.join("\n");
-    let leave_mark = || {
-        node.let_time_pass();
-        node.flush().unwrap();
-    };
+    let often = Duration::from_millis(10);
+    let node = site.start_with(
+        site.config("a"),
+        &[1],
+        Schedule { interval: often, idle_interval: often, ..ON_REQUEST },
+    );
     node.step("one");
-    leave_mark();
-    leave_mark();
-    assert_eq!(warnings(), "");
-
     site.fail(Fault::RefusesDeletes);
-    leave_mark();
-    assert!(warnings().contains("may still be running"), "{}", warnings());
 
-    node.step("two");
-    assert_eq!(warnings(), "");
+    let uploaded_ms = || describe(&site, None, None).unwrap().uploaded_ms;
+    for _ in 0..5 {
+        let before_ms = uploaded_ms();
+        until("a rebuild sees that the cluster runs", || uploaded_ms() > before_ms);
+    }
 }
 
 #[test]

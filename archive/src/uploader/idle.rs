@@ -1,13 +1,9 @@
 //! Idle marks. Without one, a reader cannot tell a cluster that had no change from one that did not archive.
 
-use std::time::Instant;
-
 use vaylix_consensus::Consistency;
 
 use super::Uploader;
 use crate::error::Result;
-use crate::folder::IDLE;
-use crate::limits::UNDELETED_MARK_INTERVAL;
 
 impl Uploader {
     /// Records in the store that the cluster has had no further entry until now.
@@ -33,12 +29,12 @@ impl Uploader {
         }
         let meta = self.dated_meta();
         let mark = self.folder.write_mark(last, time_ms, meta)?;
-        let names = self.folder.all(IDLE)?.into_iter().map(|object| object.name);
-        let others: Vec<_> = names.filter(|name| *name != mark.meta.name).collect();
-        self.mark = Some(mark);
-        if let Err(error) = self.folder.archive.store.delete(&others) {
-            tracing::debug!(%error, "leaving old idle markers for the retention cleanup");
-            self.mark_due = Instant::now() + UNDELETED_MARK_INTERVAL;
+        let name = mark.meta.name.clone();
+        if let Some(previous) = self.mark.replace(mark)
+            && previous.meta.name != name
+            && let Err(error) = self.folder.archive.store.delete(&[previous.meta.name])
+        {
+            tracing::debug!(%error, "leaving an old idle marker for the retention cleanup");
         }
         Ok(())
     }
