@@ -134,17 +134,26 @@ impl Backups {
     pub(crate) async fn write_inline(&self) -> Result<Reply, ErrorReply> {
         let View { reader, now_ms } = self.current_view().await?;
         let len_max = self.gateway.server_info.frame_len_max;
+        let room = self.gateway.response_room().clone();
+        let user = vaylix_fairness::current();
         let written = self.documents.run(move || {
+            let root = reader.root();
+            // The document needs room from now on, because it waits while the time of the backup is stored.
+            let expected_len = usize::try_from(root.estimated_image_bytes()).unwrap_or(usize::MAX);
+            let mut held = room.admit(user, expected_len.min(len_max)).map_err(errors::busy)?;
             let mut document = LimitedBuffer { bytes: Vec::new(), len_max };
-            match dump::write(&reader.root(), None, now_ms, &mut document) {
-                Ok(_) => Ok(Reply::Value(document.bytes.into())),
+            match dump::write(&root, None, now_ms, &mut document) {
+                Ok(_) => {
+                    held.raise_to(document.bytes.len());
+                    Ok((Reply::Value(document.bytes.into()), held))
+                }
                 Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                     Err(errors::backup_too_large(len_max))
                 }
                 Err(error) => Err(errors::engine(Code::SnapshotSerializationFailure, error)),
             }
         });
-        let document = written.await??;
+        let (document, _held) = written.await??;
         self.note_backup(now_ms).await;
         Ok(document)
     }
