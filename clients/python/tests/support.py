@@ -35,6 +35,11 @@ OURS, THEIRS = b"o" * 16, b"t" * 16
 """The ids of two clusters."""
 
 
+def recovered(times: int) -> bytes:
+    """The id of our cluster after so many recoveries."""
+    return bytes([times]) * 8 + (int.from_bytes(OURS[8:]) + times).to_bytes(8)
+
+
 def members_of(servers: int) -> Members:
     """Those of a client with a login, whose URL has ``db:1`` and so on."""
     return Members([Endpoint("db", number) for number in range(1, servers + 1)], ("ann", "secret"))

@@ -5,7 +5,7 @@ import zlib
 from typing import Any
 
 import pytest
-from support import REPOSITORY, THEIRS, Caller, FakeServer, Request, bytes32, health, members_of, settings, str16
+from support import OURS, REPOSITORY, THEIRS, Caller, FakeServer, Request, bytes32, health, members_of, settings, str16
 
 from vaylix import Cause, DeniedError, commands
 from vaylix._feed import UNREAD_BYTES_MAX, Feed
@@ -399,7 +399,7 @@ def test_a_quiet_server_is_asked_whether_it_is_there() -> None:
     watcher.now += 3
     (question,) = watcher.requests()
     assert question.opcode == HEALTH
-    watcher.answer(question, struct.pack(">I", 0))
+    watcher.answer(question, health(role="leader"))
     is_open_after_answer = watcher.feed.is_open
     assert is_open_after_answer
     watcher.now += 2
@@ -492,3 +492,36 @@ def test_a_client_that_applies_the_changes_has_what_the_database_has(existing: b
                 followed[seen.key] = seen.value.text
         watcher.feed.changes.clear()
         assert followed == {key: value for key, (value, _) in database.items()}
+
+
+def test_a_watch_at_a_node_without_a_leader_fails_while_another_cluster_answers() -> None:
+    """The node is cut off, so it neither ends the watch nor learns of a recovery."""
+    watcher = Watcher()
+    watcher.begin(role="follower")
+    watcher.push(b"\1" + str16("c-1"))
+
+    def answer_all(**fields: str) -> None:
+        for connection in watcher.feeds.connections():
+            watcher.connection = connection
+            if connection.cluster is None:
+                watcher.greet(cluster=OURS if connection.server.port == 1 else THEIRS)
+                continue
+            for request in watcher.requests():
+                watcher.answer(request, health(**fields) if request.opcode == HEALTH else b"")
+        watcher.pass_time(0.1)
+
+    for _ in range(100):
+        answer_all(role="follower", leader="db:9")
+    assert watcher.feed.is_open
+
+    errors = []
+    for _ in range(150):
+        answer_all(role="follower")
+        errors.append(watcher.feed.error and watcher.feed.error.code)
+    assert errors[0] is None
+    assert set(errors[100:]) == {"SRV-107"}
+
+    for _ in range(20):
+        answer_all(role="leader")
+    assert watcher.feed.error is None
+    assert watcher.feed.is_open

@@ -4,11 +4,12 @@ import struct
 from typing import Any
 
 import pytest
-from support import ACCEPTS, OURS, THEIRS, Caller, bytes32, health, members_of, str16
+from support import ACCEPTS, OURS, THEIRS, Caller, bytes32, health, members_of, recovered, str16
 
 from vaylix import DeniedError, OutcomeUnknownError, UnavailableError, commands, key
 from vaylix._connection import CLUSTER_ID
 from vaylix._era import Era, Issued
+from vaylix._members import Whereabouts
 from vaylix._url import Endpoint
 from vaylix.txn import txn
 
@@ -201,6 +202,29 @@ def test_only_the_last_hello_makes_another_cluster_the_own(hellos: list[tuple[fl
     now, port, cluster = hellos[-1]
     assert members.admit(Endpoint("db", port), cluster, now).cluster == THEIRS
     assert old.is_over
+
+
+def test_one_seed_leads_into_a_successor_unless_the_cluster_has_a_leader() -> None:
+    client = reading(servers=3, members="db:1,db:8")
+    members, successor = client.members, recovered(2)
+
+    def refuses(port: int, cluster: bytes, now: float) -> None:
+        with pytest.raises(UnavailableError, match="SRV-107"):
+            members.admit(Endpoint("db", port), cluster, now)
+
+    refuses(3, successor, 0)
+    members.learn(client.connection, Whereabouts(leader=Endpoint("db", 2)))
+    refuses(3, successor, 2)
+
+    members.admit(Endpoint("db", 1), OURS, 3)
+    members.learn(client.connection, Whereabouts(is_leader=True, lacks_quorum=True))
+    refuses(8, successor, 4)
+    refuses(3, THEIRS, 4)
+    assert members.admit(Endpoint("db", 3), successor, 4).cluster == successor
+
+    # The lost nodes are back.
+    for now, port in enumerate([1, 2, 1, 2], start=5):
+        refuses(port, OURS, now)
 
 
 def test_a_new_client_leaves_an_outdated_first_server_and_keeps_the_revisions_of_its_call() -> None:
