@@ -9,8 +9,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use vaylix_controlplane::{Setting, SettingSource};
 use vaylix_settings::{Secret, boolean, clean, remark};
 
+use crate::archive::options::RestoreAt;
 use crate::settings_file::{NOT_IN_A_FILE, SettingsFile};
-use crate::value_parser::Time;
 
 /// Options whose values are secret.
 const SECRET: [&str; 2] = ["password", "replication-password"];
@@ -174,7 +174,7 @@ fn is_number(option: &Arg) -> bool {
         TypeId::of::<u32>(),
         TypeId::of::<u64>(),
         TypeId::of::<usize>(),
-        TypeId::of::<Time>(),
+        TypeId::of::<RestoreAt>(),
     ];
     numbers.into_iter().any(|number| option.get_value_parser().type_id() == number)
 }

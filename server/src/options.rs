@@ -32,8 +32,8 @@ use crate::offline::setup::options::{Init, Invite, Join};
 use crate::recover::Recover;
 use crate::settings_file::SettingsFile;
 use crate::value_parser::{
-    Time, any, between, certificate_name, listener, network, password, path, port, positive, shared_password,
-    text, time, word,
+    any, between, certificate_name, listener, network, password, path, port, positive, shared_password, text,
+    time, word,
 };
 
 /// The settings from the command line and the environment, before they are checked.
@@ -771,7 +771,7 @@ pub(crate) struct Restore {
     /// Restore up to this time, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
     /// milliseconds.
     #[arg(long, visible_alias = "to-time", value_parser = time)]
-    pub(crate) to_timestamp_ms: Option<Time>,
+    pub(crate) to_timestamp_ms: Option<u64>,
 
     /// Restore the users, credentials, grants, trust rules and secret patterns of that point, instead of the
     /// latest ones in the source. Access that was revoked since then becomes valid again.

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use clap::builder::{EnumValueParser, OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, Error, ValueEnum};
 use vaylix_http::Network;
-use vaylix_settings::{Secret, Unit, ValueError, clean, number, timestamp};
+use vaylix_settings::timestamp::{self, TimeError};
+use vaylix_settings::{Secret, Unit, ValueError, clean, number};
 
 /// A century. A longer time means "never" too, but would overflow when it is added to a clock.
 const DURATION_SECONDS_MAX: u64 = 100 * 365 * 24 * 60 * 60;
@@ -89,27 +90,9 @@ pub(crate) fn network(text: &str) -> Result<Network, &'static str> {
     clean(text).parse()
 }
 
-/// A time that an operator has given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Time {
-    /// Milliseconds since 1970.
-    pub(crate) ms: u64,
-    pub(crate) lacks_zone: bool,
-}
-
-impl Time {
-    /// Logs a warning if the operator may have meant the local time. `name` is that of the option.
-    pub(crate) fn warn_without_zone(self, name: &str) {
-        if self.lacks_zone {
-            tracing::warn!("the time of {name} has no zone, so it is read as UTC");
-        }
-    }
-}
-
 /// A number of milliseconds since 1970, or a time as people write it.
-pub(crate) fn time(text: &str) -> Result<Time, &'static str> {
-    let ms = text.parse::<u64>().or_else(|_| timestamp::parse_time(text, timestamp::now_ms()))?;
-    Ok(Time { ms, lacks_zone: timestamp::lacks_zone(text) })
+pub(crate) fn time(text: &str) -> Result<u64, TimeError> {
+    text.parse().or_else(|_| timestamp::parse_time(text, timestamp::now_ms()))
 }
 
 /// A password, which is not empty.

@@ -1,7 +1,7 @@
 //! Times as the tables show them, in RFC 3339 and UTC, and as options take them.
 
 pub(crate) use vaylix_settings::timestamp::now_ms;
-use vaylix_settings::timestamp::{parse_time, rfc3339, rfc3339_seconds};
+use vaylix_settings::timestamp::{TimeError, parse_time_or_date, rfc3339, rfc3339_seconds};
 
 /// A time in seconds; `-` for 0, which means never.
 pub(crate) fn timestamp(ms: u64) -> String {
@@ -13,9 +13,9 @@ pub(crate) fn timestamp_millis(ms: u64) -> String {
     rfc3339(ms).unwrap_or_else(|| ms.to_string())
 }
 
-/// The milliseconds since 1970 of a time.
-pub(crate) fn parse(text: &str) -> Result<u64, &'static str> {
-    parse_time(text, now_ms())
+/// The milliseconds since 1970 at which a listing starts or ends.
+pub(crate) fn parse(text: &str) -> Result<u64, TimeError> {
+    parse_time_or_date(text, now_ms())
 }
 
 #[cfg(test)]

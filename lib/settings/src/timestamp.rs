@@ -11,6 +11,11 @@ use crate::value::clean;
 /// The first time that RFC 3339 cannot express, in ms since 1970.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
+/// What can stand between a date and its time of day.
+const TIME_SEPARATORS: [char; 3] = ['T', 't', ' '];
+/// What can begin the zone after a time of day.
+const ZONE_STARTS: [char; 4] = ['Z', 'z', '+', '-'];
+
 /// The time of this machine in ms since 1970; 0 for a clock before that.
 #[must_use]
 pub fn now_ms() -> u64 {
@@ -45,31 +50,56 @@ fn system_time(ms: u64) -> Option<SystemTime> {
     (ms < YEAR_10000_MS).then(|| UNIX_EPOCH + Duration::from_millis(ms))
 }
 
-/// The milliseconds since 1970 of a time that a user gives: RFC 3339, a short form of it such as `2026-01-31`
-/// or `2026-01-31 08:00`, which is in UTC, or a duration before `now_ms`, such as `1h` or `90 min ago`.
-///
-/// # Errors
-/// A message with the forms.
-pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, &'static str> {
-    let text = clean(text);
-    let before_now = || {
-        let duration = text.strip_suffix("ago").unwrap_or(text).trim_end();
-        // A number without a unit could be a year, seconds, or a time since 1970.
-        let has_unit = duration.ends_with(char::is_alphabetic);
-        now_ms.checked_sub(number(duration, Unit::Milliseconds).ok().filter(|_| has_unit)?)
-    };
-    parse_rfc3339(text).or_else(before_now).ok_or(
-        "expected a time such as 2026-01-31T08:00:00Z or 2026-01-31 (UTC, unless it has an offset), or a duration \
-         before now such as 1h",
-    )
+/// Why a text is not a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    /// It could be in UTC or in the user's zone, which a container or a remote shell does not know.
+    #[error(
+        "the time has no zone: write it as 2026-01-31T08:00:00Z for UTC, or as 2026-01-31T08:00:00-05:00 with \
+         your offset"
+    )]
+    NoZone,
+    /// It has none of the accepted forms.
+    #[error("expected a time such as 2026-01-31T08:00:00Z, or a duration before now such as 1h")]
+    Invalid,
 }
 
-/// Whether this is a calendar time that is taken for UTC only because it names no zone.
-#[must_use]
-pub fn lacks_zone(text: &str) -> bool {
+/// The milliseconds since 1970 of a time that a user gives: RFC 3339, a short form of it such as
+/// `2026-01-31 08:00 -05`, or a duration before `now_ms`, such as `1h` or `90 min ago`.
+///
+/// # Errors
+/// If it is no such time, or names no zone.
+pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, TimeError> {
     let text = clean(text);
-    let time = text.split_once(['T', 't', ' ']).map_or("", |(_, time)| time);
-    parse_rfc3339(text).is_some() && !text.ends_with("UTC") && !time.contains(['Z', 'z', '+', '-'])
+    if let Some(ms) = parse_rfc3339(text) {
+        return if has_zone(text) { Ok(ms) } else { Err(TimeError::NoZone) };
+    }
+
+    let duration = text.strip_suffix("ago").unwrap_or(text).trim_end();
+    // A number without a unit could be a year, seconds, or a time since 1970.
+    if !duration.ends_with(char::is_alphabetic) {
+        return Err(TimeError::Invalid);
+    }
+    let duration_ms = number(duration, Unit::Milliseconds).map_err(|_| TimeError::Invalid)?;
+    now_ms.checked_sub(duration_ms).ok_or(TimeError::Invalid)
+}
+
+/// Like [`parse_time`], for the start or end of a listing. A date such as `2026-01-31` means midnight in UTC,
+/// the zone in which listings show their times.
+///
+/// # Errors
+/// As [`parse_time`].
+pub fn parse_time_or_date(text: &str, now_ms: u64) -> Result<u64, TimeError> {
+    let text = clean(text);
+    match parse_rfc3339(text) {
+        Some(ms) if !text.contains(TIME_SEPARATORS) => Ok(ms),
+        _ => parse_time(text, now_ms),
+    }
+}
+
+fn has_zone(calendar_time: &str) -> bool {
+    let time = calendar_time.split_once(TIME_SEPARATORS).map_or("", |(_, time)| time);
+    calendar_time.ends_with("UTC") || time.contains(ZONE_STARTS)
 }
 
 /// A duration in whole seconds, such as `5h 2m 10s`.
@@ -82,8 +112,8 @@ pub fn shown_duration(ms: u64) -> String {
 fn parse_rfc3339(text: &str) -> Option<u64> {
     // With the name of the zone, an offset would be a contradiction, and fails below.
     let text = &text.strip_suffix("UTC").map_or_else(|| text.to_owned(), |time| format!("{time}Z"));
-    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
-    let (clock, offset) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
+    let (date, time) = text.split_once(TIME_SEPARATORS).unwrap_or((text, "00:00"));
+    let (clock, offset) = time.split_at(time.find(ZONE_STARTS).unwrap_or(time.len()));
     let padded = |parts: &str, separator| {
         parts.split(separator).map(|part| format!("{part:0>2}")).collect::<Vec<_>>().join(separator)
     };
@@ -147,14 +177,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_calendar_time_can_lack_a_zone() {
-        for text in ["2023-11-14", "2023-11-14 22:13", " 2023-11-14T22:13:00.5 "] {
-            assert!(lacks_zone(text), "{text}");
+    fn a_time_without_a_zone_is_refused() {
+        for text in ["2023-11-14 22:13", " 2023-11-14T22:13:00.5 "] {
+            assert_eq!(parse_time(text, 0), Err(TimeError::NoZone), "{text}");
+            assert_eq!(parse_time_or_date(text, 0), Err(TimeError::NoZone), "{text}");
         }
-        for text in ["2023-11-14T22:13Z", "2023-11-14 22:13 UTC", "2023-11-14 22:13:00 -05:00", "1h", "60000"]
-        {
-            assert!(!lacks_zone(text), "{text}");
+        for text in ["2023-11-14T22:13Z", "2023-11-14 22:13 UTC", "2023-11-14 17:13:00 -05:00"] {
+            assert_eq!(parse_time(text, 0), Ok(1_699_999_980_000), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_listing_takes_a_date() {
+        assert_eq!(parse_time("2023-11-14", 0), Err(TimeError::NoZone));
+        assert_eq!(parse_time_or_date("2023-11-14", 0), Ok(1_699_920_000_000));
     }
 
     #[test]

@@ -17,13 +17,13 @@ use vaylix_archive::{
 use vaylix_consensus::{BoxFuture, Node, Origin};
 use vaylix_engine::Kek;
 use vaylix_engine::progress::ProgressTracker;
+use vaylix_settings::timestamp::TimeError;
 
-use self::options::{ArchiveOptions, CredentialSource, StoreOptions};
+use self::options::{ArchiveOptions, CredentialSource, RestoreAt, StoreOptions};
 use self::reader::Reader;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
 use crate::options::{Options, SECONDS_PER_DAY};
-use crate::value_parser::Time;
 
 /// The time between the marks of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,7 +56,8 @@ pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
 }
 
 fn restored_moment(options: &ArchiveOptions) -> Result<Option<Moment>, ServerError> {
-    options::moment("--restore-at", options.restore_at, options.restore_clock).or_else(refuse)
+    let Some(RestoreAt::Time(ms)) = options.restore_at else { return Ok(None) };
+    options::moment("--restore-at", ms, options.restore_clock).map(Some).or_else(refuse)
 }
 
 /// Reads the keys, each file once: it may be a pipe.
@@ -97,7 +98,7 @@ pub(crate) fn open(
 pub(crate) struct Setup {
     archive: Option<Archive>,
     restore: Option<RestoreRequest>,
-    restore_at: Option<Time>,
+    restore_at: Option<RestoreAt>,
     store: StoreOptions,
     keys: Vec<Kek>,
     schedule: Schedule,
@@ -170,7 +171,7 @@ impl Setup {
         let restore_at = self.restore_at;
         let restores = new.restore.is_some();
         let is_chosen =
-            new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
+            restore_at.is_some() || new.restore.as_ref().is_some_and(|restore| restore.cluster.is_some());
         let occupation = self.occupation.clone();
         let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
@@ -179,13 +180,16 @@ impl Setup {
                 if let Some(reason) = occupation.get() {
                     return Err(reason.clone());
                 }
-                if let Some(time) = restore_at {
-                    time.warn_without_zone("--restore-at");
-                }
+                let restore = move || {
+                    if restore_at == Some(RestoreAt::WithoutZone) {
+                        return Err(Error::Settings(format!("--restore-at: {}", TimeError::NoZone)));
+                    }
+                    new.state()
+                };
 
                 let (done, state) = oneshot::channel();
                 // No thread of the runtime: a stop would wait for that. Then the receiver is gone.
-                let thread = std::thread::Builder::new().spawn(move || drop(done.send(new.state())));
+                let thread = std::thread::Builder::new().spawn(move || drop(done.send(restore())));
                 let refusal = match (thread, state.await) {
                     (_, Ok(Ok(state))) => return Ok(state),
                     (_, Ok(Err(occupied @ Error::Occupied(_)))) if answers_recover => {

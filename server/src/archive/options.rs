@@ -8,9 +8,10 @@ use vaylix_archive::{Clock, Location, Moment, parse_cluster_option};
 use vaylix_consensus::ClusterId;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
 use vaylix_settings::boolean;
+use vaylix_settings::timestamp::TimeError;
 
 use crate::options::with_variable;
-use crate::value_parser::{Time, any, between, path, text, time, word};
+use crate::value_parser::{any, between, path, text, time, word};
 
 const ARCHIVE: &str = "Archive";
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -51,8 +52,8 @@ pub(crate) struct ArchiveOptions {
 
     /// Point in time to restore, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
     /// milliseconds [default: the latest state].
-    #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = time)]
-    pub(crate) restore_at: Option<Time>,
+    #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = RestoreAt::parse)]
+    pub(crate) restore_at: Option<RestoreAt>,
 
     /// Clock that --restore-at refers to. Required only if the leader's wall clock and the log timestamps
     /// disagreed at that time.
@@ -273,7 +274,7 @@ pub(crate) struct Export {
     /// Point in time to export, such as 2026-01-31T08:00:00Z, 1h (one hour ago), or a Unix time in
     /// milliseconds [default: the latest state].
     #[arg(long, value_name = "TIME", value_parser = time)]
-    pub(crate) at: Option<Time>,
+    pub(crate) at: Option<u64>,
 
     /// Clock that --at refers to. Required only if the leader's wall clock and the log timestamps disagreed
     /// at that time.
@@ -305,20 +306,33 @@ fn hours(text: &str) -> Result<u64, String> {
     if text.contains(char::is_alphabetic) { with_unit() } else { between(Count, 0, DAYS_MAX * 24)(text) }
 }
 
-/// The time of the option `name`. One in the future is a local time without its offset, and would restore the
-/// damage too. Only the time of the log can be ahead.
-pub(crate) fn moment(
-    name: &str,
-    time: Option<Time>,
-    clock: Option<ClockName>,
-) -> Result<Option<Moment>, String> {
+/// The value of `--restore-at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RestoreAt {
+    /// Milliseconds since 1970.
+    Time(u64),
+    /// Refused only when the node would restore. A node with data must start with the settings of its rebuild.
+    WithoutZone,
+}
+
+impl RestoreAt {
+    fn parse(text: &str) -> Result<Self, TimeError> {
+        match time(text) {
+            Err(TimeError::NoZone) => Ok(Self::WithoutZone),
+            parsed => parsed.map(Self::Time),
+        }
+    }
+}
+
+/// The time of the option `name`. One in the future is a mistake, and would restore the damage too. Only the
+/// time of the log can be ahead.
+pub(crate) fn moment(name: &str, ms: u64, clock: Option<ClockName>) -> Result<Moment, String> {
     const CLOCK_OFFSET_MAX_MS: u64 = 60_000;
-    let Some(Time { ms, .. }) = time else { return Ok(None) };
     if clock != Some(ClockName::Log) && ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
         return Err(format!(
-            "{name} is in the future: times without an offset are in UTC. For a time shown by `vaylix \
+            "{name} is in the future: check its time zone. For a time shown by `vaylix \
              archive list`, select the `log` clock"
         ));
     }
-    Ok(Some(Moment { ms, clock: clock.map(Clock::from) }))
+    Ok(Moment { ms, clock: clock.map(Clock::from) })
 }

@@ -43,10 +43,7 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
         ArchiveCommand::Export(Export { to, at, clock, prefix, drill_memory_bytes, cluster, store }) => {
             let keys = drill_memory_bytes.map(child::confine).transpose().map_err(ServerError::Runtime)?;
             let is_child = keys.is_some();
-            if let Some(time) = at {
-                time.warn_without_zone("--at");
-            }
-            let at = moment("--at", at, clock).unwrap_or_else(|problem| {
+            let at = at.map(|ms| moment("--at", ms, clock)).transpose().unwrap_or_else(|problem| {
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, problem + "\n").exit()
             });
             if !is_child && to == Path::new("-") {

@@ -40,10 +40,7 @@ pub(crate) fn inspection_report(found: &Inspection) -> String {
 pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
     let target = match (arguments.to_sequence, arguments.to_timestamp_ms) {
         (Some(sequence), _) => RecoveryTarget::Sequence(sequence),
-        (None, Some(time)) => {
-            time.warn_without_zone("--to-time");
-            RecoveryTarget::TimestampMs(time.ms)
-        }
+        (None, Some(ms)) => RecoveryTarget::TimestampMs(ms),
         (None, None) => return refuse("pitr restore requires --to-sequence or --to-timestamp-ms"),
     };
     if let RecoveryTarget::TimestampMs(wanted_ms) = target

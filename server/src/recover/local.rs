@@ -29,6 +29,7 @@ use crate::archive::reader::Reader;
 use crate::cluster::Cluster;
 use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
+use crate::logging::print_error;
 use crate::options::{Options, ParsedSettings};
 use crate::{control_plane, own_files, tls};
 
@@ -216,6 +217,11 @@ impl LocalNode {
 
 /// Waits for a while until a server has created its files. It has locked the directory by then.
 pub(super) async fn await_first_start(dir: &Path) -> Result<(), ServerError> {
+    if Files::read(dir)? == Files::None {
+        // Scripts read the plan and the result from standard output.
+        print_error("Waiting for the server of this node to start.");
+    }
+
     let deadline = Instant::now() + SETTLE_TIME_MAX;
     while Files::read(dir)? == Files::None && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;

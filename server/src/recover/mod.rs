@@ -28,7 +28,6 @@ pub(crate) use self::options::Recover;
 use crate::archive::reader::PLAN_PATIENCE;
 use crate::archive::{self, options::StoreOptions};
 use crate::error::{ServerError, refuse};
-use crate::logging::print_error;
 use crate::offline::print;
 use crate::options::ParsedSettings;
 use vaylix_consensus::recover::plan::{
@@ -55,10 +54,6 @@ pub(crate) fn run(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), Se
 async fn execute(arguments: &Recover, parsed: &ParsedSettings) -> Result<(), ServerError> {
     let dir = arguments.data_dir.as_ref().unwrap_or(&parsed.options.data_dir);
     let intent = arguments.intent();
-    if arguments.time_lacks_zone() {
-        // Other warnings are part of the plan or of the result, which scripts read from standard output.
-        print_error("Warning: the time of --at has no zone, so it is read as UTC.");
-    }
     // A script starts the nodes of a rebuild just before it runs the command.
     if intent.is_rebuild() && !parsed.options.cluster_peers.is_empty() {
         local::await_first_start(dir).await?;

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use vaylix_archive::{Location, parse_cluster, parse_cluster_option, shown_time};
 use vaylix_consensus::ClusterId;
 use vaylix_consensus::recover::ArchiveChoice;
-use vaylix_settings::{clean, timestamp};
+use vaylix_settings::clean;
+use vaylix_settings::timestamp::{self, TimeError};
 
 use crate::archive::options::ClockName;
-use crate::value_parser::{Time, path, time, word};
+use crate::value_parser::{path, time, word};
 use vaylix_consensus::recover::plan::{Intent, Source};
 
 #[derive(clap::Args)]
@@ -32,7 +33,7 @@ pub(crate) struct Recover {
 
     /// Restore the state at this time, such as 2026-01-31T08:00:00Z, and discard all later writes.
     #[arg(long, value_name = "TIME", value_parser = absolute_time)]
-    at: Option<Time>,
+    at: Option<u64>,
 
     /// Restore the data of this node, even if another node or the archive has later writes. Append
     /// :replaced/ID or :damaged to restore the old files in that folder.
@@ -85,10 +86,6 @@ pub(crate) struct Recover {
 }
 
 impl Recover {
-    pub(super) fn time_lacks_zone(&self) -> bool {
-        self.at.is_some_and(|at| at.lacks_zone)
-    }
-
     pub(super) fn intent(&self) -> Intent {
         let source = match &self.from_archive {
             Some(location) => Source::Archive(ArchiveChoice {
@@ -101,7 +98,7 @@ impl Recover {
         let lost =
             self.lost.iter().flat_map(|names| vaylix_settings::list(names)).map(str::to_owned).collect();
         Intent {
-            at_ms: self.at.map(|at| at.ms),
+            at_ms: self.at,
             source,
             lost,
             restores_leased: self.restore_leased_keys,
@@ -111,12 +108,13 @@ impl Recover {
 }
 
 /// A relative time would mean another time in each run, so a repeated command would restore again.
-fn absolute_time(text: &str) -> Result<Time, String> {
-    let given = time(text)
-        .map_err(|_| "expected a time such as 2026-01-31T08:00:00Z (UTC, unless it has an offset)")?;
-    let ms = given.ms;
+fn absolute_time(text: &str) -> Result<u64, String> {
+    let ms = time(text).map_err(|error| match error {
+        TimeError::NoZone => error.to_string(),
+        TimeError::Invalid => "expected a time such as 2026-01-31T08:00:00Z".to_owned(),
+    })?;
     if text.parse() == Ok(ms) || timestamp::parse_time(text, 0) == Ok(ms) {
-        return Ok(given);
+        return Ok(ms);
     }
     Err(format!("give an absolute time, so that the command can be repeated: --at {}", shown_time(ms)))
 }
@@ -146,7 +144,7 @@ mod tests {
     #[test]
     fn only_absolute_times_are_accepted() {
         for text in ["1970-01-01T00:01:00Z", "1970-01-01 01:01+01", "60000"] {
-            assert_eq!(absolute_time(text), Ok(Time { ms: 60_000, lacks_zone: false }), "{text}");
+            assert_eq!(absolute_time(text), Ok(60_000), "{text}");
         }
         for text in ["15m", "1h ago", "0s"] {
             assert!(absolute_time(text).unwrap_err().contains("--at 20"), "{text}");

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use vaylix_settings::Unit;
+use vaylix_settings::timestamp::{self, TimeError};
 
 use crate::files::{Format, Reading};
 use crate::render::time;
@@ -142,7 +143,7 @@ pub(crate) struct History {
     #[arg(long, value_name = "TEXT", conflicts_with = "key")]
     pub(super) prefix: Option<String>,
     /// Show changes since a revision, a time (2026-01-31T08:00:00Z) or a duration ago (1h)
-    #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
+    #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse_start)]
     pub(super) since: Option<Moment>,
     /// Show only changes made by this user
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(),
@@ -270,16 +271,26 @@ pub(crate) enum Moment {
 
 impl Moment {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, timestamp::parse_time)
+    }
+
+    /// The start of a listing, which may also be a date.
+    fn parse_start(text: &str) -> Result<Self, String> {
+        Self::parse_with(text, timestamp::parse_time_or_date)
+    }
+
+    fn parse_with(text: &str, parse_time: fn(&str, u64) -> Result<u64, TimeError>) -> Result<Self, String> {
         if let Ok(revision) = text.trim().parse() {
             return Ok(Self::Revision(revision));
         }
-        match time::parse(text) {
-            // A local time without its offset would otherwise give the present keys, or an empty rollback.
-            Ok(ms) if ms > time::now_ms() => {
-                Err("the time is in the future; times without an offset are interpreted as UTC".to_owned())
-            }
+
+        let now_ms = time::now_ms();
+        match parse_time(text, now_ms) {
+            // A time with a wrong offset would otherwise give the present keys, or an empty rollback.
+            Ok(ms) if ms > now_ms => Err("the time is in the future; check its time zone".to_owned()),
             Ok(ms) => Ok(Self::Time(ms)),
-            Err(forms) => Err(format!("{forms}, or a revision")),
+            Err(error @ TimeError::NoZone) => Err(error.to_string()),
+            Err(error @ TimeError::Invalid) => Err(format!("{error}, or a revision")),
         }
     }
 
