@@ -102,18 +102,21 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     old.set("early", b"too late");
     succeed(server(&old, old.leader()), &["archive", "flush"]);
     // One disk is left, so no node restores.
-    let restore = ["--restore-from", &place.location, "--restore-at", time.trim_end_matches('Z')];
+    let restore = ["--restore-from", &place.location, "--restore-at", &time];
+    let without_zone = ["--restore-from", &place.location, "--restore-at", time.trim_end_matches('Z')];
     let lost = old.leader();
     old.kill(lost);
     old.nodes[lost].wipe();
-    old.nodes[lost].add_flags(&restore);
+    old.nodes[lost].add_flags(&without_zone);
     old.nodes[lost].start();
     until("the empty node says why it waits", || {
         old.log(lost).iter().any(|line| line.contains("--restore-from has no effect")).then_some(())
     });
-    let warns_of_zone = |log: &[String]| log.iter().any(|line| line.contains("has no zone"));
-    assert!(!warns_of_zone(old.log(lost)));
     drop(old);
+
+    let refusal = Server::start(&[&without_zone[..], &["--archive-key-file", &place.key]].concat());
+    let refusal = format!("{:#}", refusal.unwrap_err());
+    assert!(refusal.contains("--restore-at: the time has no zone"), "{refusal}");
 
     let mut empty = Cluster::prepare(3, &place.flags());
     empty.start_all();
@@ -146,7 +149,6 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
 
     let mut new = Cluster::start(3, &[&place.flags()[..], &restore, &SLOW_ELECTIONS].concat());
     new.expect_everywhere("early", b"2");
-    until("the restoring node warns", || warns_of_zone(new.log(0)).then_some(()));
     for node in &new.nodes {
         until("the application logs in", || node.try_login_as("shop", &token));
     }
@@ -224,8 +226,8 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     let late = place.tool(&["export", "--at", "0s", "--to", moved.to_str().unwrap()]);
     assert!(late.1.contains("the archive ends at") && !moved.exists(), "{late:?}");
 
-    let early = place.tool(&["export", "--at", "2020-01-01 08:00", "--to", moved.to_str().unwrap()]);
-    assert!(early.1.contains("has no zone") && !late.1.contains("has no zone"), "{early:?}");
+    let local = place.tool(&["export", "--at", "2020-01-01 08:00", "--to", moved.to_str().unwrap()]);
+    assert!(local.0 == Some(2) && local.1.contains("has no zone") && !moved.exists(), "{local:?}");
 
     let (status, said) = place.tool(&["verify", "--drill-memory-bytes", "1"]);
     assert_eq!(status, Some(3), "a drill ends itself at its limit: {said}");
@@ -296,7 +298,7 @@ fn settings_that_cannot_work_are_refused_before_any_request() {
         (vec!["--archive", &within, "--archive-key-file", key], "inside the data directory"),
         (vec!["--archive", "/mnt/archive"], "file:///DIRECTORY"),
         (vec!["--restore-at", "1h"], "--restore-from"),
-        (vec!["--restore-from", &place.location, "--restore-at", "9999-01-01"], "in the future"),
+        (vec!["--restore-from", &place.location, "--restore-at", "9999-01-01T00:00Z"], "in the future"),
         (vec!["--archive-drill-hours", "90min"], "whole number of hours"),
         (s3.to_vec(), "AWS_ACCESS_KEY_ID"),
         ([&s3[..], &["--archive-credentials", "web-identity"]].concat(), "AWS_ROLE_ARN"),

@@ -318,8 +318,8 @@ fn a_change_is_found_and_taken_back() {
     {
         assert!(history.contains(part), "{part}: {history}");
     }
-    desk.run("key rollback --prefix shop/ --to 2001-01-01 --yes").failed(1, "SRV-109");
-    desk.run("key rollback --prefix shop/ --to 2999-01-01 --yes").failed(2, "in the future");
+    desk.run("key rollback --prefix shop/ --to 2001-01-01T00:00Z --yes").failed(1, "SRV-109");
+    desk.run("key rollback --prefix shop/ --to 2999-01-01T00:00Z --yes").failed(2, "in the future");
 }
 
 #[test]

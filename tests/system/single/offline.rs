@@ -474,11 +474,15 @@ fn the_restorable_times_are_reported_and_earlier_ones_refused() {
 
     let source = text(&data_dir);
     let other = parent.path().join("other");
-    let time = dates[1].trim_end_matches('Z');
-    let restored =
-        vaylix(&["pitr", "restore", "--source-dir", source, "--target-dir", text(&other), "--to-time", time]);
+    let restore_to = |time| {
+        vaylix(&["pitr", "restore", "--source-dir", source, "--target-dir", text(&other), "--to-time", time])
+    };
+    let refused = restore_to(dates[1].trim_end_matches('Z'));
+    assert!(refused.status == Some(2) && refused.stderr.contains("has no zone"), "{}", refused.stderr);
+    assert!(!other.exists());
+
+    let restored = restore_to(&dates[1]);
     assert_eq!(restored.status, Some(0), "{}", restored.stderr);
-    assert!(restored.stderr.contains("has no zone"), "{}", restored.stderr);
 }
 
 #[test]

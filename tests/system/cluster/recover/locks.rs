@@ -43,12 +43,11 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
     write(&cluster, b"mistake");
     cluster.call_leader(&Command::MaintenanceOn);
 
-    let mut without_zone = command(&cluster.nodes[1], "--dry-run --at");
+    let mut without_zone = command(&cluster.nodes[1], "--yes --at");
     without_zone.arg(at.trim_end_matches('Z').replace('T', " "));
-    let dry_run = outcome(without_zone);
-    assert_contains(&dry_run.stderr, "has no zone, so it is read as UTC");
-    let plan = dry_run.ok();
-    assert!(!plan.contains("no zone"), "{plan}");
+    outcome(without_zone).failed(2, "has no zone");
+
+    let plan = recover(&cluster.nodes[1], &format!("--dry-run --at {at}")).ok();
     for line in [
         &format!("as of {at}.\nThat was "),
         "This discards the writes from ",
@@ -60,9 +59,7 @@ fn held_locks_and_maintenance_mode_outlast_going_back() {
 
     // A follower gets the locks from another node.
     let source = &cluster.nodes[cluster.followers()[0]].name;
-    let recovery = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes"));
-    assert!(!recovery.stderr.contains("no zone"), "{recovery:?}");
-    let output = recovery.ok();
+    let output = recover(&cluster.nodes[1], &format!("--at {at} --from {source} --yes")).ok();
     assert_contains(output.split_once("locks were not kept").expect(&output).1, ": was-plain.");
     cluster.expect_everywhere("k", b"good");
     cluster.expect_everywhere("was-plain", b"restored");

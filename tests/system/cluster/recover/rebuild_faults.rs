@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 
-use vaylix_settings::timestamp::{now_ms, shown_time};
 use vaylix_testkit::Mount;
 use vaylix_testkit::noise::noise;
 use vaylix_testkit::process::Process;
@@ -70,11 +69,8 @@ fn the_command_waits_for_nodes_that_are_just_starting() {
     let cluster = &mut production.cluster;
     cluster.nodes.iter_mut().for_each(Node::wipe);
 
-    // The warning precedes the first look at the data directory.
-    let now = shown_time(now_ms());
-    let arguments = format!("--at {} {REBUILD}", now.trim_end_matches('Z'));
-    let mut operator = Process::spawn(command(&cluster.nodes[0], &arguments)).unwrap();
-    await_line(&operator, "has no zone");
+    let mut operator = Process::spawn(command(&cluster.nodes[0], REBUILD)).unwrap();
+    await_line(&operator, "Waiting for the server");
     cluster.nodes.iter_mut().for_each(Node::start);
     assert!(operator.wait().unwrap().success(), "{:#?}", operator.take_lines());
     expect_one_cluster(cluster, b"old");
