@@ -193,6 +193,9 @@ pub enum StartError {
     /// An earlier process has found that the directory is an old copy. Another start would fail too.
     #[error(transparent)]
     OldCopy(StorageError),
+    /// An earlier process has stopped as a member of an accidental second cluster. Another start would fail too.
+    #[error("{0}")]
+    SecondCluster(String),
     /// A member runs a release from which there is no rolling upgrade. No file was changed.
     #[error(transparent)]
     Unsupported(#[from] crate::previous_release::UnsupportedRelease),
@@ -211,9 +214,11 @@ impl StartError {
         match self {
             Self::Storage(error) | Self::OldCopy(error) => error.code(),
             Self::Randomness(_) => Code::EngineFilesystemIoFailure,
-            Self::ClusterMember | Self::ForeignCluster(_) | Self::Unattached | Self::Unsupported(_) => {
-                Code::InvalidArguments
-            }
+            Self::ClusterMember
+            | Self::ForeignCluster(_)
+            | Self::SecondCluster(_)
+            | Self::Unattached
+            | Self::Unsupported(_) => Code::InvalidArguments,
             Self::Activation(error) => error.code(),
             Self::Consensus(_) => Code::InvalidStorageOperation,
         }

@@ -36,6 +36,10 @@ pub enum Fault {
     LearnerReady,
     /// The node founds a cluster without the founding file.
     FoundingFileIgnored,
+    /// An accidental second cluster keeps serving when the real one reaches it.
+    SecondClusterServes,
+    /// A cluster stops for any other cluster that lists one of its nodes, whatever their other members are.
+    AnyClusterStops,
     /// A follower does not compare what it has applied with the log of its leader.
     HistoryUnchecked,
     /// The leader counts entries as stored by a follower that has not answered.

@@ -22,6 +22,8 @@ const OLD_COPY_FILE: &str = "old-copy";
 pub const DAMAGED_DIR: &str = "damaged";
 const ADMINISTRATOR_FILE: &str = "administrator.bin";
 const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
+const SECOND_CLUSTER_FILE: &str = "second-cluster";
+const SECOND_CLUSTER_BYTES_MAX: u64 = 1 << 20;
 
 /// A data directory that this process has locked: exclusively, unless it is opened read-only. Clones share the lock;
 /// dropping the last one releases it.
@@ -41,6 +43,7 @@ const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 /// | `administrator.bin` | on a cluster node, the [configured administrator](Self::known_administrator) that is not news |
 /// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
 /// | `old-copy` | on a cluster node, the vote of [an old copy](crate::vote::mark_old_copy) |
+/// | `second-cluster` | on a cluster node, [why it must not start](Self::second_cluster_note) |
 /// | `rejoining`, `damaged/` | on a cluster node, files are being [set aside](crate::set_aside); those files |
 /// | `recovery.request`, `recovery.commit`, `recovery.done`, `recovery.staging/`, `replaced/` | the steps of a [recovery](crate::replacement); its old files |
 /// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
@@ -248,6 +251,28 @@ impl DataDir {
     /// I/O errors.
     pub fn set_known_administrator(&self, record: &[u8]) -> Result<()> {
         self.disk().replace(&self.administrator(), record)
+    }
+
+    /// What a node has noted when it stopped as a member of an accidental second cluster.
+    ///
+    /// # Errors
+    /// `ENG-002` for I/O.
+    pub fn second_cluster_note(&self) -> Result<Option<Vec<u8>>> {
+        read_small(&self.second_cluster_marker(), SECOND_CLUSTER_BYTES_MAX)
+    }
+
+    /// Stores the [note](Self::second_cluster_note). Durable on return.
+    ///
+    /// # Errors
+    /// `ENG-002` for I/O.
+    pub fn set_second_cluster_note(&self, note: &[u8]) -> Result<()> {
+        self.disk().replace(&self.second_cluster_marker(), note)
+    }
+
+    /// `second-cluster`.
+    #[must_use]
+    pub fn second_cluster_marker(&self) -> PathBuf {
+        self.root().join(SECOND_CLUSTER_FILE)
     }
 
     /// The file of that record.

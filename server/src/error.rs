@@ -94,7 +94,7 @@ impl ServerError {
     pub(crate) fn exit_status(&self) -> u8 {
         match self {
             Self::Arguments(_) | Self::TlsSettings(_) => 2,
-            Self::Start(StartError::OldCopy(_)) => 3,
+            Self::Start(StartError::OldCopy(_) | StartError::SecondCluster(_)) => 3,
             _ => 1,
         }
     }

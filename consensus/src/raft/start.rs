@@ -35,6 +35,7 @@ use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX}
 use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::raft::cluster::Caller;
+use crate::raft::cluster::membership::second_cluster;
 use crate::raft::cluster::reads::learn_time;
 use crate::raft::cluster::recovery::set_files_aside;
 use crate::raft::cluster::replication::{PeerReplicators, check_marker};
@@ -245,6 +246,7 @@ fn open(config: Config, dir: DataDir) -> Result<Opened, StartError> {
     if config.cluster.is_none() && hard_state.identity.cluster == ClusterId::NONE {
         return Err(StartError::Unattached);
     }
+    second_cluster::check_marker(&dir, hard_state.identity.cluster)?;
     let node = hard_state.identity.node.get();
     let leadership_state = Arc::new(LeadershipState::new(node));
     // A vote for another node still holds. A vote for this node does not make it leader: see `LogStore::read_vote`.

@@ -339,7 +339,9 @@ impl Watch for Findings {
 /// exits, and is started again.
 pub(crate) fn judge_failed_start(process: &Process, error: &(dyn Error + 'static)) {
     let name = name_of(process.node);
-    if matches!(error.downcast_ref(), Some(StartError::OldCopy(_))) && process.refuse_replaced_data() {
+    let is_refusal =
+        matches!(error.downcast_ref(), Some(StartError::OldCopy(_) | StartError::SecondCluster(_)));
+    if is_refusal && process.refuse_replaced_data() {
         return process.world.note(format_args!("{name} refuses its data"));
     }
 

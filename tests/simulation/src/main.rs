@@ -14,6 +14,7 @@
 //! | `false_alarms` | adds stray files and fails reads, on nodes whose data is intact |
 //! | `old_copies` | restores machines from copies, at the end of a run |
 //! | `recovery` | runs `vaylix recover` under crashes and partitions, at the end of a run or as all of it |
+//! | `second_cluster` | founds two clusters on the same machines and lets them meet, as all of a run |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly. Under `cargo test`, tokio schedules
 //! tasks at random. So no test may rely on one run to reach a state or to find a planted bug.
@@ -36,6 +37,7 @@ mod plan;
 mod process;
 mod recovery;
 mod run;
+mod second_cluster;
 mod world;
 
 use std::ops::Range;
@@ -46,7 +48,7 @@ use parking_lot::Mutex;
 use vaylix_consensus::host::simulated::Fault as InjectedFault;
 
 use self::journal::{RARE_STATES, RECOVERY_STATES, SEVERAL_LEARNERS, UNREACHABLE_LEADER};
-use self::plan::{Fault, Incident, Plan, RECOVERY_SEEDS, Victim};
+use self::plan::{Fault, Incident, Plan, RECOVERY_SEEDS, SECOND_CLUSTER_SEEDS, Victim};
 use self::run::{Run, Summary};
 use self::world::seconds;
 
@@ -83,6 +85,12 @@ const KNOWN_FAULTS: [(InjectedFault, &[&str]); 21] = [
 const KNOWN_RECOVERY_FAULTS: [(InjectedFault, &[&str]); 2] = [
     (InjectedFault::MembersUnchecked, &["has replaced its files beside the leader"]),
     (InjectedFault::ReservationsTrusted, &["two clusters acknowledge writes"]),
+];
+
+/// The same for the seeds in which two clusters meet.
+const KNOWN_SECOND_CLUSTER_FAULTS: [(InjectedFault, &[&str]); 2] = [
+    (InjectedFault::SecondClusterServes, &["the second cluster still runs"]),
+    (InjectedFault::AnyClusterStops, &["has refused its data"]),
 ];
 
 /// How many recoveries `cargo test` simulates, besides those at the end of other runs.
@@ -204,8 +212,9 @@ fn variable(name: &str) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).expect("tests/simulation/run sets it")
 }
 
+/// Small enough that a search from it stays within one kind of seeds.
 fn fresh_seed() -> u64 {
-    fastrand::u64(..u64::MAX / 2)
+    fastrand::u64(..SECOND_CLUSTER_SEEDS.start / 2)
 }
 
 #[test]
@@ -221,6 +230,19 @@ fn fixed_recoveries_keep_all_promises() {
     let first = RECOVERY_SEEDS.start;
     let summary = expect_no_finding(first..first + FIXED_RECOVERY_COUNT, |_| false);
     expect_states(&["recoveries"], summary, search_from(first + FIXED_RECOVERY_COUNT), Plan::draw);
+}
+
+#[test]
+fn fixed_second_clusters_keep_all_promises() {
+    let first = SECOND_CLUSTER_SEEDS.start;
+    expect_no_finding(first..first + second_cluster::CASE_COUNT, |_| false);
+}
+
+#[test]
+fn the_known_faults_of_a_second_cluster_are_found() {
+    for known in KNOWN_SECOND_CLUSTER_FAULTS {
+        expect_finding(ONE_THREAD, SECOND_CLUSTER_SEEDS.start, known);
+    }
 }
 
 /// In this run, the leader is deposed after it has sent a snapshot to a joining node, and before it commits the addition.
@@ -311,11 +333,21 @@ fn fresh_seeds_keep_all_promises_of_a_recovery() {
 }
 
 #[test]
+#[ignore = "long: tests/simulation/run --hours"]
+fn fresh_seeds_keep_all_promises_of_a_second_cluster() {
+    let first = SECOND_CLUSTER_SEEDS.start + fresh_seed();
+    println!("seeds from {first}");
+    let time = seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
+    expect_no_finding(first..SECOND_CLUSTER_SEEDS.end, |summary| summary.simulated >= time);
+}
+
+#[test]
 #[ignore = "long: tests/simulation/run --known-faults"]
 fn fresh_seeds_find_all_known_faults() {
     let name = std::env::var("VAYLIX_SIMULATION_FAULT").unwrap_or_default();
     let of_recoveries = KNOWN_RECOVERY_FAULTS.map(|known| (known, RECOVERY_SEEDS.start));
     let mut chosen: Vec<_> = KNOWN_FAULTS.map(|known| (known, 0)).into_iter().chain(of_recoveries).collect();
+    chosen.extend(KNOWN_SECOND_CLUSTER_FAULTS.map(|known| (known, SECOND_CLUSTER_SEEDS.start)));
     chosen.retain(|((fault, _), _)| format!("{fault:?}").starts_with(&name));
     assert!(!chosen.is_empty(), "no known fault is called {name}");
     for (known, lowest_seed) in chosen {
@@ -336,7 +368,9 @@ fn one_seed() {
 #[test]
 #[cfg(tokio_unstable)]
 fn a_seed_repeats_exactly() {
-    for seed in FIXED_SEEDS.chain([fresh_seed()]).chain(RECOVERY_SEEDS.take(8)) {
+    for seed in
+        FIXED_SEEDS.chain([fresh_seed()]).chain(RECOVERY_SEEDS.take(8)).chain(SECOND_CLUSTER_SEEDS.take(8))
+    {
         let [first, second] = [(); 2].map(|()| Run::of(seed, None).journal);
         let difference = first.lines.iter().zip(&second.lines).find(|(first, second)| first != second);
         assert_eq!((difference, first.counts), (None, second.counts), "seed {seed}");

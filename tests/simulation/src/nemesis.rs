@@ -147,6 +147,12 @@ impl Nemesis {
         self.calm_at = time;
     }
 
+    /// Stops a node until it is switched on.
+    pub(crate) fn switch_off(&mut self, node: usize) {
+        self.cut_power(node, Duration::ZERO);
+        self.slots[node].restart_at = Duration::MAX;
+    }
+
     /// Starts a node that is down.
     pub(crate) fn switch_on(&mut self, node: usize) {
         self.world.note(format_args!("{} is switched on", name_of(node)));

@@ -32,7 +32,12 @@ pub(crate) enum Ending {
     /// Nodes start on old copies of their disks.
     OldCopies,
     Recovery,
+    /// Two clusters are founded on the same machines, and meet.
+    SecondCluster,
 }
+
+/// Runs of these seeds consist only of two clusters that meet.
+pub(crate) const SECOND_CLUSTER_SEEDS: Range<u64> = 1 << 62..1 << 63;
 
 /// Runs of these seeds consist only of a recovery, so they reach its rare states much sooner.
 pub(crate) const RECOVERY_SEEDS: Range<u64> = 1 << 63..u64::MAX;
@@ -227,6 +232,10 @@ impl Plan {
             } else {
                 incidents.extend(interrupted_removal(rng.usize(..shape.nodes)));
             }
+        }
+        if SECOND_CLUSTER_SEEDS.contains(&seed) {
+            let shape = Shape { nodes: 5, ..shape };
+            return Self { seed, shape, incidents: Vec::new(), ending: Ending::SecondCluster };
         }
         if RECOVERY_SEEDS.contains(&seed) {
             let shape = Shape { keeps_history: true, ..shape };

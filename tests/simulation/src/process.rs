@@ -29,7 +29,7 @@ use crate::false_alarms::fail_reads;
 use crate::journal::as_speaker;
 use crate::network::Transport;
 use crate::plan::{CrashPoint, FileFaults};
-use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
+use crate::world::{EPOCH_MS, Options, World, millis, name_of, seconds, whole_millis};
 
 /// The default of `--replication-ack-timeout-ms`.
 const ACKNOWLEDGE_TIMEOUT: Duration = seconds(5);
@@ -85,10 +85,10 @@ impl Process {
         self.started.0
     }
 
-    /// Ends the process because a recovery has replaced its cluster. Returns false if none can have.
+    /// Ends the process because another cluster takes the place of its own. Returns false if none may.
     pub(crate) fn refuse_replaced_data(&self) -> bool {
         let mut machine = self.world.machine(self.node);
-        if !machine.may_be_replaced {
+        if !machine.may_be_replaced && !machine.is_in_second_cluster {
             return false;
         }
         machine.has_refused_data |= self.is_alive();
@@ -140,7 +140,10 @@ impl Process {
 
     async fn boot(self: Arc<Self>, dir: Box<Path>) -> Result<(), Box<dyn std::error::Error>> {
         let shape = self.world.shape;
-        let seeds = self.world.nodes().map(|node| Seed { name: name_of(node), address: node.to_string() });
+        let options = self.world.machine(self.node).options.clone();
+        let options =
+            options.unwrap_or(Options { seeds: self.world.nodes().collect(), needs_founding_file: true });
+        let seeds = options.seeds.iter().map(|&node| Seed { name: name_of(node), address: node.to_string() });
         let data_dir = DataDir::with_probe(dir.join("data"), self.disk.clone())?;
         let backups = BackupDir::open_or_create(&dir.join("backups"), &data_dir)?;
         let config = Config {
@@ -163,9 +166,9 @@ impl Process {
                 Retention::NONE
             },
             cluster: Some(ClusterConfig {
-                joins: false,
+                joins: !options.seeds.contains(&self.node),
                 rejoins_after_damage: true,
-                founding_file: Some(dir.join("data").join(FOUNDING_FILE)),
+                founding_file: options.needs_founding_file.then(|| dir.join("data").join(FOUNDING_FILE)),
                 name: name_of(self.node),
                 address: self.node.to_string(),
                 admin_address: None,

@@ -13,9 +13,9 @@ use crate::false_alarms::FalseAlarms;
 use crate::journal::Journal;
 use crate::judge::Judge;
 use crate::nemesis::Nemesis;
-use crate::plan::{Ending, FAULTY_TIME, Plan, RECOVERY_SEEDS};
+use crate::plan::{Ending, FAULTY_TIME, Plan, RECOVERY_SEEDS, SECOND_CLUSTER_SEEDS};
 use crate::world::{World, seconds};
-use crate::{old_copies, recovery};
+use crate::{old_copies, recovery, second_cluster};
 
 /// After the faults, the cluster is whole and has answered all clients within this time.
 const RECOVERY_TIME_MAX: Duration = seconds(60);
@@ -38,7 +38,8 @@ impl Run {
         let seed = plan.seed;
         let world = World::new(plan.shape, seed);
         let operator = Arc::new(Operator::default());
-        let clients = (!RECOVERY_SEEDS.contains(&seed)).then(|| Clients::start(&world, &operator));
+        let is_only_ending = RECOVERY_SEEDS.contains(&seed) || SECOND_CLUSTER_SEEDS.contains(&seed);
+        let clients = (!is_only_ending).then(|| Clients::start(&world, &operator));
         let mut nemesis = Nemesis::new(&world, &plan, operator, injected_fault);
         if let Some(clients) = &clients {
             suffer_faults(&world, clients, &mut nemesis, seed);
@@ -48,6 +49,7 @@ impl Run {
             Ending::Nothing => {}
             Ending::OldCopies => old_copies::restore(&world, &mut nemesis),
             Ending::Recovery => recovery::run(&world, &mut nemesis),
+            Ending::SecondCluster => second_cluster::run(&world, &mut nemesis, seed),
         }
         let journal = std::mem::take(&mut *world.journal.lock());
         Self { plan, journal, simulated: world.now() }

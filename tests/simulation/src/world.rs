@@ -59,13 +59,25 @@ pub(crate) struct Machine {
     pub(crate) has_damage: bool,
     /// Whether a recovery may have replaced its cluster, so that the node may exit.
     pub(crate) may_be_replaced: bool,
-    /// Whether the node has exited for that reason, and waits for an empty disk.
+    /// Whether it runs on the volume of an accidental second cluster, so that the node may exit.
+    pub(crate) is_in_second_cluster: bool,
+    /// Whether the node has exited for one of these two reasons, and waits for an empty disk.
     pub(crate) has_refused_data: bool,
     /// Whether the process has ended only to execute itself again.
     pub(crate) restarts_itself: bool,
     /// A file that the next process cannot read.
     pub(crate) unreadable_at_start: Option<PathBuf>,
+    /// The options of the next process. With `None`, all nodes are seeds and need a founding file.
+    pub(crate) options: Option<Options>,
     pub(crate) conditions: Conditions,
+}
+
+/// How a node finds or founds its cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    /// A node that is not among them joins through them.
+    pub(crate) seeds: Vec<usize>,
+    pub(crate) needs_founding_file: bool,
 }
 
 #[derive(Clone, Copy, Default)]

@@ -133,6 +133,10 @@ impl RpcHandler {
                 Ok(response) => return response,
                 Err(error) => Err(error),
             },
+            ClusterRequest::Claim(claim) => {
+                self.0.membership.answer_claim(&claim);
+                Ok(())
+            }
             ClusterRequest::Mark => return self.0.recovery.report_digest(),
             ClusterRequest::FetchState { node } => self.0.recovery.send_state(node),
             ClusterRequest::MayRejoin(request) => self.0.recovery.consent(request).await,

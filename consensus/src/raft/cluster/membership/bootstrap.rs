@@ -15,7 +15,7 @@
 //! cluster exists. Without a configured founding file, a weaker guard remains: a call from a *survivor*, a
 //! member of the earlier cluster that is not a seed. The node [listens](super::delay) for such a call before
 //! it bootstraps. A seed that has set its files aside is proof that a cluster exists,
-//! with or without a founding file.
+//! with or without a founding file. If the call comes too late, the [second cluster](super::second_cluster) stops.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -133,10 +133,11 @@ impl Membership {
 
     async fn delete_founding_file(&self) {
         let Some(file) = self.local.config.founding_file.clone() else { return };
-        // A read-only file system refuses even the deletion of a file that it does not have.
+        // A read-only file system refuses even the deletion of a file that it does not have. Nodes may share the file.
         let delete = move || {
             if allows_bootstrap(&file)
                 && let Err(error) = std::fs::remove_file(&file)
+                && error.kind() != std::io::ErrorKind::NotFound
             {
                 tracing::warn!(
                     file = %file.display(), %error,
@@ -363,7 +364,7 @@ impl Membership {
         {
             return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
         }
-        self.initialize_cluster(&present).await
+        self.initialize_cluster(&present, !is_wanted).await
     }
 
     /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
@@ -379,13 +380,16 @@ impl Membership {
         Ok(())
     }
 
-    async fn initialize_cluster(&self, others: &[(Seed, NodeInfo)]) -> ClusterResult {
-        let own =
-            Member { founding_level: Some(self.local.supported_level().get()), ..self.local.as_member() };
+    async fn initialize_cluster(
+        &self,
+        others: &[(Seed, NodeInfo)],
+        may_be_accidental: bool,
+    ) -> ClusterResult {
+        let founder = |member, level| Member { founding_level: Some(level), may_be_accidental, ..member };
+        let own = founder(self.local.as_member(), self.local.supported_level().get());
         let mut members = BTreeMap::from([(self.local.id(), own)]);
         for (seed, info) in others {
-            let member = Member::new(&seed.name, &seed.address);
-            members.insert(info.node, Member { founding_level: Some(info.level), ..member });
+            members.insert(info.node, founder(Member::new(&seed.name, &seed.address), info.level));
         }
         if members.len() != others.len() + 1 {
             return Err(ClusterError::SameId);

@@ -21,6 +21,7 @@ mod delay;
 mod departure;
 mod former;
 mod removal;
+pub(crate) mod second_cluster;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +66,8 @@ pub(crate) struct Membership {
     /// A member of an earlier cluster that has called this node while it was empty.
     survivor: OnceLock<String>,
     has_founding_file: AtomicBool,
+    /// Another cluster repeats its claim several times a second.
+    has_logged_claim: AtomicBool,
     /// Whether this process has started without a log, and has not found since that it was removed.
     is_joining: AtomicBool,
     delay: BootstrapDelay,
@@ -96,6 +99,7 @@ impl Membership {
             catching_up: tokio::sync::RwLock::default(),
             survivor: OnceLock::new(),
             has_founding_file: AtomicBool::new(false),
+            has_logged_claim: AtomicBool::new(false),
             is_joining,
             delay,
         })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry, NodeInfo, decode, encode};
+use super::rpc::{Claim, ClusterRequest, ClusterResponse, MemberEntry, NodeInfo, decode, encode};
 use crate::BoxFuture;
 use crate::config::Seed;
 use crate::identity::{ClusterId, Identity};
@@ -178,6 +178,15 @@ impl Caller {
             Ok(ClusterResponse::Done) => Superseded::Done,
             Ok(ClusterResponse::Report(_)) => Superseded::HasGoneOn,
             other => Superseded::Unknown(failure(other)),
+        }
+    }
+
+    /// Tells a node of another cluster that it has the place of a member. A node that stops does not answer.
+    pub(crate) async fn claim(&self, address: &str, claim: Claim) -> Result<(), Unreachable> {
+        let peer = Peer { node: None, address: address.to_owned() };
+        match self.ask(&peer, &ClusterRequest::Claim(claim), REPORT_TIME_MAX).await {
+            Ok(ClusterResponse::Done) => Ok(()),
+            other => Err(failure(other)),
         }
     }
 

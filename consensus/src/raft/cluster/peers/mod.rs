@@ -22,7 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::caller::Caller;
 pub(crate) use self::caller::Superseded;
 pub(crate) use self::rpc::{
-    ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
+    Claim, ClusterRequest, ClusterResponse, Departure, MemberContact, MemberEntry, NodeInfo, PartRequest,
     PartResponse, RaftResponse, RejoinRequest, Reports, VoteRpc, decode, encode,
 };
 pub(crate) use self::table::PeerTable;

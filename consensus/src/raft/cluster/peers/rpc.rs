@@ -10,7 +10,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use vaylix_proto::ErrorReply;
 
-use crate::identity::NodeId;
+use crate::config::Seed;
+use crate::identity::{ClusterId, NodeId};
 use crate::raft::Member;
 use crate::raft::applied_state::Meta;
 use crate::raft::cluster::previous_release::{self, UnsupportedRelease};
@@ -49,6 +50,17 @@ pub(crate) enum ClusterRequest {
     FetchState { node: u64 },
     /// A step of `vaylix recover`.
     Recover(Box<Call>),
+    /// The sender leads another cluster, which has a member at the receiver's address. Release 0.19 refuses this.
+    Claim(Claim),
+}
+
+/// What a confirmed leader tells a node of another cluster that answers at the address of a member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) cluster: ClusterId,
+    /// The name of the leader.
+    pub(crate) leader: String,
+    pub(crate) members: Vec<Seed>,
 }
 
 /// What a node that cannot start knows of itself.

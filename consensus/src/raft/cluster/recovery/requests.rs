@@ -23,7 +23,7 @@ use crate::recover::messages::Call;
 use crate::recover::{Event, Held, Hooks, Outcome, Position, Query, Report, Request, Wanted, files, held};
 
 /// How long a report waits for a quorum to confirm the leadership.
-const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+pub(super) const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// This node's part in a recovery.
 pub(crate) struct Participation {

@@ -1,18 +1,22 @@
 //! How the nodes of an old cluster and of the one that [replaces](crate::recover) it find each other.
+//!
+//! The same calls find an accidental [second cluster](crate::raft::cluster::membership::second_cluster).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use vaylix_engine::layout::Contents;
 
 use super::Recovery;
+use super::requests::CONFIRMATION_TIME_MAX;
 use crate::config::Seed;
 use crate::fatal::refuse_data;
 use crate::limits::PEER_REQUEST_TIME_MAX;
-use crate::raft::cluster::error::ClusterResult;
+use crate::raft::cluster::error::{ClusterError, ClusterResult};
+use crate::raft::cluster::peers::Claim;
 use crate::recover::marker::{Action, reason_to_stop};
 use crate::recover::{Listed, Query, Report, Request};
 use crate::transport::Peer;
@@ -94,9 +98,45 @@ impl Recovery {
             known.clone_from(&self.local.config.seeds);
         }
 
-        let asked = known.iter().filter(|seed| addresses.contains(&seed.address));
-        let reports = join_all(asked.map(|seed| self.report_of(seed))).await;
-        reports.iter().flatten().find_map(|report| self.successor_in(report))
+        known.retain(|seed| addresses.contains(&seed.address));
+        let reports = join_all(known.iter().map(|seed| self.report_of(seed))).await;
+        if let Some(successor) = reports.iter().flatten().find_map(|report| self.successor_in(report)) {
+            return Some(successor);
+        }
+
+        let own = self.local.log_store.identity().cluster;
+        let mut taken = Vec::new();
+        for (seed, report) in known.iter().zip(reports) {
+            if report.and_then(|report| report.cluster).is_some_and(|cluster| cluster != own) {
+                taken.push(seed);
+            }
+        }
+        self.claim_places(&taken).await;
+        None
+    }
+
+    /// If this node leads, tells the nodes of other clusters that answer in place of these members.
+    async fn claim_places(&self, taken: &[&Seed]) {
+        if taken.is_empty() || self.local.leadership().is_err() {
+            return;
+        }
+        // A deposed leader may still list a node that was removed, and has another use now.
+        let confirmed = timeout(CONFIRMATION_TIME_MAX, self.replication.confirm_by_heartbeats()).await;
+        if !matches!(confirmed, Ok(Ok(_))) {
+            return;
+        }
+
+        let Some(claim) = self.membership.claim() else { return };
+        let sent = join_all(taken.iter().map(|seed| self.send_claim(seed, claim.clone()))).await;
+        for (seed, sent) in taken.iter().zip(sent) {
+            if let Err(error) = sent {
+                tracing::debug!(name = seed.name, %error, "a node of another cluster has not answered a claim");
+            }
+        }
+    }
+
+    async fn send_claim(&self, to: &Seed, claim: Claim) -> ClusterResult {
+        self.peers.unattached_caller()?.claim(&to.address, claim).await.map_err(ClusterError::failed)
     }
 
     async fn report_of(&self, seed: &Seed) -> Option<Report> {
