@@ -9,6 +9,7 @@ use tonic::{Code, Status, Streaming};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Dump, Reply};
 use vaylix_testkit::etcd::Etcd;
+use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, grpc, http, wait};
@@ -353,7 +354,7 @@ fn a_switch_keeps_a_pause_or_is_refused() {
 fn a_pause_outlasts_the_expiry_and_the_lease_of_its_flag_and_its_shared_rules() {
     let (server, address) = shop();
     let (_, token) = create_application(&server, "page", &[("evaluate", "f/*")]);
-    let mut owner = Connection::login(server.address()).unwrap();
+    let mut owner = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
     let Reply::Count(lease) = execute(&mut owner, "lease 600") else { panic!("no lease") };
     let rules = r#"{"all":{"==":[1,1]}}"#;
     let flag =
@@ -444,7 +445,7 @@ fn a_flag_is_paused_in_a_full_set_and_at_a_full_quota() {
     change(&server, "POST", "/v1/flags/resume", flag.clone());
     change(&server, "POST", "/v1/quotas", json!({ "prefix": "f/", "quotaBytes": 1 }));
     change(&server, "POST", "/v1/flags/pause", flag);
-    assert_eq!(put("new/checkout", 1000).1["code"], "SRV-013");
+    assert_eq!(put("1", 201_000).1["code"], "SRV-013");
     assert_eq!(put("new/other", 0).1["code"], "SRV-013");
 }
 

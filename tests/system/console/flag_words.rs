@@ -88,6 +88,7 @@ fn nested_rules_and_percentages_read_as_sentences() {
     shows_the_rules();
     browser.await_none(".rules button");
 
+    node.call("POST", "/v1/flags/resume", r#"{"name":"pay"}"#);
     for rollout in rollouts_without_words() {
         node.set("flags/pay", flag_with(&rollout).to_string().as_bytes());
         browser.await_text("#flag-others", &format!("serve the result of {rollout}"));
@@ -141,6 +142,7 @@ fn flag_get_adds_sentences_below_its_table() {
         run(&server, "flag pause pay").ok();
     }
 
+    run(&server, "flag resume pay").ok();
     for rollout in rollouts_without_words() {
         let value = json!({ "text": flag_with(&rollout).to_string() }).to_string();
         crate::call(server.admin_address().unwrap(), "PUT", "/v1/keys/flags%2Fpay", &value);
