@@ -33,6 +33,9 @@ pub(crate) struct Member {
     /// In a recovered cluster, the same on all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) awaited: Option<Awaited>,
+    /// The ids of the last removed members, oldest first; the same on all members. Release 0.19 drops this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<u64>,
 }
 
 /// The members of the cluster that a recovery has replaced, without those that the operator has removed since.

@@ -295,7 +295,8 @@ impl Membership {
     /// be locked.
     async fn list_member(&self, node: u64, member: Member, replaced: &[u64]) -> ClusterResult {
         let members = self.peers.members();
-        let member = Member { awaited: former::awaited(&members).cloned(), ..member };
+        let awaited = former::awaited(&members).cloned();
+        let member = Member { awaited, removed: removal::removed_ids(&members).to_vec(), ..member };
         let is_current =
             self.peers.member(node).is_some_and(|listed| listed.member.has_same_name_and_address(&member));
         let is_dropped = |other: &MemberEntry| !other.voter && replaced.contains(&other.node);
@@ -412,6 +413,7 @@ impl Membership {
             ChangeMembers::RemoveNodes(BTreeSet::from([node]))
         };
         self.forget(&listed.member.name).await?;
+        self.record_removal(node).await?;
         self.commit_membership(change, false).await
     }
 
@@ -424,6 +426,9 @@ impl Membership {
         let found = self.check_new_member(&member.name, &member.addr).await?;
         if found.node != node || !self.namesakes(&member.name, node).is_empty() {
             return Err(ClusterError::OtherId { address: member.addr, name: found.name });
+        }
+        if self.peers.member(node).is_none() && removal::removed_ids(&self.peers.members()).contains(&node) {
+            return Err(ClusterError::RemovedWhileJoining(member.name));
         }
         let is_awaited = former::may_join(&self.peers.members(), &member.name);
         let may_ask_again =

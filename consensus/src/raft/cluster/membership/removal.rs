@@ -3,14 +3,27 @@
 //! Either the node was removed, or the entry that added it was lost with an earlier leader. A removed node stays out,
 //! and the other one asks again. An addition can be lost only before the node has become a voter, and only in a change
 //! of leader. A node that has started with a log may have been removed while it was down, so it does not ask.
+//!
+//! A node that was cut off while it joined cannot tell the two cases apart, so the membership lists the removed ids.
 
 use std::sync::atomic::Ordering;
 
+use openraft::ChangeMembers;
+
 use super::{Membership, former};
 use crate::limits::PEER_REQUEST_TIME_MAX;
+use crate::raft::Member;
 use crate::raft::cluster::error::ClusterResult;
 use crate::raft::cluster::peers::{MemberEntry, NodeInfo};
 use crate::transport::Peer;
+
+/// How many removed ids the membership lists.
+const REMOVED_IDS_MAX: usize = 16;
+
+/// The removed ids that these members carry.
+pub(super) fn removed_ids(members: &[MemberEntry]) -> &[u64] {
+    members.iter().map(|listed| &*listed.member.removed).find(|ids| !ids.is_empty()).unwrap_or_default()
+}
 
 /// Whether a node that the leader of this term does not list has never been a voter, and has never followed that leader.
 pub(super) fn may_have_lost_addition(node: &NodeInfo, leader_term: u64) -> bool {
@@ -23,6 +36,22 @@ fn is_voter(node: &NodeInfo) -> bool {
 }
 
 impl Membership {
+    /// Keeps `node` from joining by itself once it is removed. The membership must be locked.
+    pub(super) async fn record_removal(&self, node: u64) -> ClusterResult {
+        let members = self.peers.members();
+        let mut removed = removed_ids(&members).to_vec();
+        if removed.contains(&node) {
+            return Ok(());
+        }
+        removed.push(node);
+        removed.drain(..removed.len().saturating_sub(REMOVED_IDS_MAX));
+
+        let with_list =
+            |listed: MemberEntry| (listed.node, Member { removed: removed.clone(), ..listed.member });
+        self.commit_membership(ChangeMembers::SetNodes(members.into_iter().map(with_list).collect()), true)
+            .await
+    }
+
     /// Checks whether this node is still a member. Members call no other node, so no message tells it.
     ///
     /// # Errors
@@ -61,6 +90,9 @@ impl Membership {
     /// Whether this node asks a leader that does not list it to add it.
     fn may_ask_again(&self, leader: &NodeInfo) -> bool {
         let Some(own) = self.peers.own_report() else { return false };
+        if removed_ids(&leader.members).contains(&own.node) {
+            return false;
+        }
         // If another member has the name, this node must replace it instead.
         if is_voter(&own) || leader.members.iter().any(|listed| listed.member.name == own.name) {
             return false;
@@ -98,7 +130,6 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Member;
 
     #[test]
     fn only_a_node_without_a_vote_that_followed_an_earlier_leader_may_have_lost_its_addition() {

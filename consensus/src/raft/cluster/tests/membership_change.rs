@@ -130,6 +130,42 @@ async fn a_learner_that_is_behind_delays_no_other_join_and_gets_no_vote_after_it
     assert_eq!(is_voter("n1"), None);
 }
 
+#[tokio::test]
+async fn a_node_that_was_removed_while_it_joined_stays_out_under_the_next_leader() {
+    let mut trio = Trio::start([CALM; 3]).await;
+    trio.node(0).remove("n1").await.unwrap();
+    trio.crash(1);
+    trio.replace_disk(1, TempDir::new().unwrap());
+    trio.starve(1);
+    trio.start_node(1).await;
+    for _ in 0..=PROMOTION_LAG {
+        trio.set_through(&[0], "v").await;
+    }
+
+    let id = trio.node(1).identity().node;
+    let ask_to_join = async |leader: usize| {
+        let cluster = trio.rpc_handler(leader).0;
+        cluster.membership.admit(id.get(), Member::new("n1", "1")).await
+    };
+    let is_listed =
+        || trio.node(0).status().cluster?.members.iter().any(|member| member.node == id).then_some(());
+    tokio::select! {
+        ended = ask_to_join(0) => panic!("n1 has got no entry: {ended:?}"),
+        () = until("n1 is a learner", is_listed) => {}
+    }
+    // The write commits the addition too.
+    trio.set_through(&[0], "w").await;
+    trio.cut_off(1);
+    trio.node(0).remove("n1").await.unwrap();
+
+    trio.node(2).request_leadership().await.unwrap();
+    trio.set_through(&[2], "x").await;
+    trio.heal();
+    let refusal = ask_to_join(2).await.unwrap_err().to_string();
+    assert!(refusal.contains("n1 was removed"), "{refusal}");
+    trio.node(2).join("n1", "1").await.expect("an operator can add it again");
+}
+
 /// Releases up to 0.14 have left such clusters.
 #[tokio::test]
 async fn the_leader_removes_dead_ids_that_have_the_name_of_a_live_voter() {
