@@ -271,6 +271,16 @@ def test_large_requests_are_compressed_where_that_is_possible() -> None:
     assert _wire.frame(body[:1000], is_compressing=True)[5] == 0
 
 
+def test_a_list_of_strings_that_is_cut_off_or_corrupt_is_an_error() -> None:
+    body = b"\0\0\0\3" + b"\1\0\0\0\2ab" + b"\0" + b"\1\0\0\0\2cd"
+    assert _wire.read_strings(body, 0) == ([b"ab", None, b"cd"], len(body))
+    for length in range(len(body)):
+        with pytest.raises(InvalidError, match="TRN-007"):
+            _wire.read_strings(body[:length], 0)
+    with pytest.raises(InvalidError, match="corrupted payload"):
+        _wire.read_strings(b"\0\0\0\1\2", 0)
+
+
 def test_values_equal_bytes_and_text() -> None:
     value = Value("Zürich".encode())
     assert value == "Zürich"
