@@ -403,7 +403,23 @@ impl Node {
     ///
     /// # Errors
     /// [`ProposeError`]; some leases may have ended.
-    pub fn end_grants<'a>(&'a self, mut grants: &'a [u64]) -> BoxFuture<'a, Result<(), ProposeError>> {
+    pub fn end_grants<'a>(&'a self, grants: &'a [u64]) -> BoxFuture<'a, Result<(), ProposeError>> {
+        self.change_grants(grants, Change::EndGrants)
+    }
+
+    /// As [`end_grants`](Self::end_grants), but their locks stay taken for one more TTL.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; some leases may have ended.
+    pub fn disown_grants<'a>(&'a self, grants: &'a [u64]) -> BoxFuture<'a, Result<(), ProposeError>> {
+        self.change_grants(grants, Change::DisownGrants)
+    }
+
+    fn change_grants<'a>(
+        &'a self,
+        mut grants: &'a [u64],
+        change_of: fn(Vec<u64>, crate::leadership::LeaderId) -> Change,
+    ) -> BoxFuture<'a, Result<(), ProposeError>> {
         Box::pin(async move {
             let Parts { leadership_state, reader, queue, .. } = &*self.0.node;
             while !grants.is_empty() {
@@ -412,7 +428,7 @@ impl Node {
                 let state = current_state(reader).await.ok_or(ProposeError::Closed)?;
                 let ending = for_one_entry(&state, grants.iter().copied());
                 grants = &grants[ending.len()..];
-                let change = Change::EndGrants(ending, leadership);
+                let change = change_of(ending, leadership);
                 drop(state);
                 queue.commit(change).await?;
             }

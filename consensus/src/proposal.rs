@@ -133,6 +133,8 @@ pub(crate) enum Change {
     /// See [`Op::EndGrants`]. Valid only under the leadership that decided to end the leases: a later leader
     /// may renew them.
     EndGrants(Vec<u64>, LeaderId),
+    /// See [`Op::DisownGrants`]. Valid only under one leadership too.
+    DisownGrants(Vec<u64>, LeaderId),
     /// See [`Op::EndWriters`].
     EndWriters(String),
 }
@@ -193,6 +195,7 @@ impl Change {
             Self::Check(mark) => Op::Check { at: mark.at.get(), digest: mark.digest.as_bytes() },
             Self::Activate(level) => Op::Activate { level: level.get() },
             Self::EndGrants(grants, _) => Op::EndGrants { grants: grants.clone() },
+            Self::DisownGrants(grants, _) => Op::DisownGrants { grants: grants.clone() },
             Self::EndWriters(owner) => Op::EndWriters { owner },
         }
     }
@@ -200,7 +203,9 @@ impl Change {
     /// Checks that the change may enter the log at this feature level and under this leadership.
     pub(crate) fn check(&self, current: FeatureLevel, leadership: LeaderId) -> Result<(), ProposeError> {
         match self {
-            Self::EndGrants(_, counted_by) if *counted_by != leadership => {
+            Self::EndGrants(_, counted_by) | Self::DisownGrants(_, counted_by)
+                if *counted_by != leadership =>
+            {
                 Err(ProposeError::NotLeader { leader: None })
             }
             _ if current >= FeatureLevel::LATEST => Ok(()),
@@ -227,7 +232,7 @@ impl Change {
             }
             Self::Proposed(Payload::Forget(_), _) => true,
             Self::Attributed(_, change) => change.frees_space(),
-            Self::Sweep { .. } | Self::EndGrants(..) | Self::EndWriters(_) => true,
+            Self::Sweep { .. } | Self::EndGrants(..) | Self::DisownGrants(..) | Self::EndWriters(_) => true,
             // A leader below the floor could not delete anything otherwise.
             Self::Activate(_) => true,
             // A new client could not delete anything otherwise.
@@ -265,6 +270,7 @@ impl Change {
             Self::Proposed(Payload::System { .. } | Payload::Restore(_) | Payload::RaiseRevision(_), _)
             | Self::RestoreCommit { .. }
             | Self::Activate(_)
+            | Self::DisownGrants(..)
             | Self::EndWriters(_) => false,
         }
     }
@@ -273,7 +279,7 @@ impl Change {
     pub(crate) fn work(&self, state: &Reader) -> usize {
         match self {
             Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,
-            Self::Proposed(..) | Self::EndGrants(..) => self.op().work(state),
+            Self::Proposed(..) | Self::EndGrants(..) | Self::DisownGrants(..) => self.op().work(state),
             Self::Attributed(_, change) => change.work(state),
             _ => 0,
         }

@@ -18,7 +18,7 @@
 //! | 6 | 7 | 6 | 4 | a restore continues above the revision of its backup |
 //! | 7 | 7 | 6 | 4 | a margin above each quota, for locks and small updates; issuers, trust rules, people, and a limit on API tokens |
 //! | 8 | 9 | 6 | 4 | restored keys have distinct creation revisions |
-//! | 9 | 9 | 6 | 4 | trust resets and dropped users have records of their own |
+//! | 9 | 10 | 6 | 4 | restores keep leases and locks; trust resets and dropped users have records of their own |
 //!
 //! Level 9 is not released yet, so a change may still add to it.
 
@@ -80,6 +80,8 @@ impl FeatureLevel {
     pub const CREATION_ORDER: Self = Self(8);
     /// Trust resets and dropped users are recorded, so that what they have revoked stays revoked.
     pub const REVOCATIONS: Self = Self(9);
+    /// A restore keeps the leases, their keys and their queues. Leases can be [disowned](crate::op::Op::DisownGrants).
+    pub const KEPT_LOCKS: Self = Self(9);
     /// A leader raises its cluster to this level before it serves. The previous release must support it, because the
     /// leader asks neither the operator nor the members.
     pub const FLOOR: Self = Self(8);

@@ -378,6 +378,13 @@ pub enum Op<'a> {
         /// The revisions.
         grants: Vec<u64>,
     },
+    /// The same, but the keys that these leases hold stay for one more TTL, under new leases of
+    /// [`ANONYMOUS`](crate::state::ANONYMOUS). So their holders learn of the loss before the locks pass on.
+    #[serde(rename = "LD")]
+    DisownGrants {
+        /// The revisions.
+        grants: Vec<u64>,
+    },
     /// A change of etcd's data model.
     #[serde(rename = "KV")]
     Etcd(Cow<'a, etcd::Write>),
@@ -808,6 +815,7 @@ impl<'a> Op<'a> {
             Op::RaiseRevision { .. } => (Level::BACKUP_REVISIONS, Alone, Few),
             Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
             Op::EndGrants { .. } => (Level::ETCD, Alone, Many),
+            Op::DisownGrants { .. } => (Level::KEPT_LOCKS, Alone, Many),
             Op::Etcd(write) if write.change.visits_many_keys() => (write.change.feature_level(), Alone, Many),
             Op::Etcd(write) => (write.change.feature_level(), Alone, Few),
             Op::Attributed { .. } => (Level::HISTORY, Alone, Few),
@@ -935,7 +943,9 @@ impl<'a> Op<'a> {
             Op::GrantLease { owner, .. } | Op::RegisterWriter { owner, .. } | Op::EndWriters { owner } => {
                 owner.len()
             }
-            Op::EndLeases { leases } | Op::EndGrants { grants: leases } => leases.len() * OVERHEAD_BYTES,
+            Op::EndLeases { leases }
+            | Op::EndGrants { grants: leases }
+            | Op::DisownGrants { grants: leases } => leases.len() * OVERHEAD_BYTES,
             Op::Etcd(write) => write.user.len() + write.change.size_estimate_bytes(OVERHEAD_BYTES),
             Op::GetDel { key }
             | Op::DelIf { key, .. }

@@ -37,7 +37,7 @@ const VERSION: u8 = 1;
 /// The prefix of all access records.
 pub const PREFIX: &str = "access/";
 /// Followed by the name of a [`User`].
-pub const USER_PREFIX: &str = "access/user/";
+pub const USER_PREFIX: &str = vaylix_engine::state::USER_RECORDS;
 /// Followed by the name of a [`Role`].
 pub const ROLE_PREFIX: &str = "access/role/";
 /// Followed by the id of a [`Token`].
@@ -64,6 +64,7 @@ pub const UNTOUCHED_KEY: &str = "access/untouched";
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// The access revision that created the user: it distinguishes the user from a dropped one of the same name.
+    /// The engine reads this field too, when a state goes back in time.
     pub created_revision: u64,
     /// Argon2id hash as a PHC string; empty for a user without a password.
     pub password_hash: String,

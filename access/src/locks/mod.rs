@@ -133,6 +133,15 @@ pub async fn leased_key_count(gateway: &Gateway) -> Result<u64, ErrorReply> {
     Ok(gateway.root().await?.leased_key_count() as u64)
 }
 
+/// The number of keys with a lease that a restore would delete.
+///
+/// # Errors
+/// `SRV-005` while the node stops.
+pub async fn count_lost_in_restore(gateway: &Gateway) -> Result<u64, ErrorReply> {
+    let root = gateway.root().await?;
+    Ok(if root.restore_keeps_locks() { 0 } else { root.leased_key_count() as u64 })
+}
+
 pub(crate) async fn show_leases(gateway: &Gateway, bytes_max: usize) -> Result<Reply, ErrorReply> {
     show(gateway, move |gateway, root| {
         let leases = root.leases_from(0).map(|(id, _)| lease_view(gateway, root, id));

@@ -139,6 +139,7 @@ impl PolicyUpdate<'_> {
         with_credentials: bool,
     ) -> Result<AccessChanges, ErrorReply> {
         check_new_names(access, self.policy)?;
+        self.is_restore = true;
         let with_credentials = with_credentials || self.policy.is_untouched();
         let (before, next) = (self.policy, &mut self.next);
         next.merge_revocations(&access.identity.revocations);

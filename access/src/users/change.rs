@@ -155,11 +155,12 @@ fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
 pub(crate) struct PolicyUpdate<'a> {
     pub(crate) policy: &'a Policy,
     pub(crate) next: Policy,
+    pub(super) is_restore: bool,
 }
 
 impl<'a> PolicyUpdate<'a> {
     pub(crate) fn new(policy: &'a Policy) -> Self {
-        Self { policy, next: policy.clone() }
+        Self { policy, next: policy.clone(), is_restore: false }
     }
 
     /// Adds the change of a command; see [`plan`].

@@ -12,6 +12,7 @@ use super::{Users, check_password};
 use crate::core::auth::api_token;
 use crate::core::auth::secret::Secret;
 use crate::core::entries::comma_list;
+use crate::core::leases::lost_grants;
 use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, Policy, errors, size_limits};
 
 /// Marks the audit event of a new user who accepts the certificates of a dropped one.
@@ -333,7 +334,11 @@ pub(crate) async fn change_rules<T>(
         drop(gateway.policy_with_users()?);
         let mut update = PolicyUpdate::new(&attempt.policy);
         let result = change(&mut update, attempt.identity()?)?;
-        Ok((result, update.edits()?))
+        let mut edits = update.edits()?;
+        if update.is_restore && !edits.is_empty() {
+            edits.extend(lost_grants::restore_mark(gateway, &attempt.policy));
+        }
+        Ok((result, edits))
     };
     gateway.edit_rules(Authority::Operation(&mut caller.client, operation), plan).await
 }

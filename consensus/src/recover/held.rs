@@ -78,6 +78,22 @@ impl ReadableEnd {
         held.time_ms()
     }
 
+    /// Keeps the locks of this end taken in the restored state, because their holders may still be working.
+    pub fn give_locks(&self, restored: &mut StateView) {
+        // The locks of an earlier time would replace those of their later holders.
+        let Some(held) = self.held.as_ref().filter(|held| held.time_ms() >= restored.time_ms()) else {
+            return;
+        };
+        let left_out = restored.keep_locks(held);
+        if !left_out.is_empty() {
+            tracing::warn!(
+                "these locks were not kept, because at the restored time their keys existed without a lease, or the \
+                 feature level had no leases: {}",
+                Names::of(left_out.iter().map(|key| &**key), NAMES_MAX)
+            );
+        }
+    }
+
     /// What an operator must know of an end that is cut short at this time.
     #[must_use]
     pub fn loss(access_ms: u64) -> String {

@@ -71,10 +71,23 @@ impl Stage {
             None => (dir.clone(), own_keyring),
         };
         let staged = replacement::stage(dir, &source)?;
-        let reads_end = request.keeps_access() && !has_access_of_nodes;
+        let takes_access_of_end = request.keeps_access() && !has_access_of_nodes;
+        // If no node knows the latest locks, the archive does.
+        let takes_locks_of_end = request.archive.is_some() && !request.keeps_held && !request.restores_leased;
+        let reads_end = takes_access_of_end || takes_locks_of_end;
         let (mut rebuilt, end, origin) = self.restore(&request, reads_end, &source, &keyring)?;
-        let access_ms = if has_access_of_nodes { &of_nodes } else { &end }.give_access(&mut rebuilt.root);
-        let is_cut_short = end.is_cut_short || wants_access_of_nodes && of_nodes.is_cut_short;
+        let access_ms = if has_access_of_nodes {
+            of_nodes.give_access(&mut rebuilt.root)
+        } else if takes_access_of_end {
+            end.give_access(&mut rebuilt.root)
+        } else {
+            rebuilt.root.time_ms()
+        };
+        if takes_locks_of_end {
+            end.give_locks(&mut rebuilt.root);
+        }
+        let is_cut_short =
+            takes_access_of_end && end.is_cut_short || wants_access_of_nodes && of_nodes.is_cut_short;
         request.access_cut_short_ms = is_cut_short.then_some(access_ms);
 
         rebuilt.raised_later.push(ReachedRevision { revision: request.revision, time_ms: request.time_ms });

@@ -148,7 +148,7 @@ pub(crate) async fn restore(
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
-    let leased_key_count = locks::leased_key_count(caller.gateway()).await?;
+    let leased_key_count = locks::count_lost_in_restore(caller.gateway()).await?;
     let restored =
         auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };

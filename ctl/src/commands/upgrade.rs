@@ -13,7 +13,8 @@ use crate::render::table::table;
 const LEADER_BEHIND: &str = "the leader runs an earlier release than other nodes";
 
 /// What finalizing adds, by feature level.
-const ADDITIONS: [(u32, &str); 2] = [
+const ADDITIONS: [(u32, &str); 3] = [
+    (9, "the restore of a backup leaves each lock with its holder"),
     (9, "a trust reset applies to all rules of its issuer, and no edit, removal or restore ends it"),
     (
         9,

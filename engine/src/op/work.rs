@@ -63,7 +63,9 @@ impl Op<'_> {
             Op::DelRange { .. } | Op::Scan { .. } | Op::List => WORK_MAX,
             Op::Apply { .. } | Op::Forget { .. } => WORK_MAX,
             Op::EndLeases { leases } => leases.iter().map(|id| sizes.of_lease(*id)).sum(),
-            Op::EndGrants { grants } => grants.iter().map(|revision| sizes.of_grant(*revision)).sum(),
+            Op::EndGrants { grants } | Op::DisownGrants { grants } => {
+                grants.iter().map(|revision| sizes.of_grant(*revision)).sum()
+            }
             Op::Etcd(write) => match &write.change {
                 Change::Revoke { id, .. } => sizes.of_lease(*id),
                 change if change.visits_many_keys() => WORK_MAX,

@@ -69,17 +69,26 @@ impl OpContext<'_> {
         self.grant_lease(id, owner, ttl_ms)
     }
 
-    /// Leases of the native protocol outlive a restore, so their ids stay taken.
+    /// A lease that outlives the import keeps its id. It stands for the imported one only if the owner of that can renew
+    /// it.
     pub(super) fn check_imported_ids(&self, imported: &ImportedLeases) -> Result<(), ApplyError> {
-        let is_native = |id: &u64| self.view.keys.leases.get(*id).is_some_and(|lease| !lease.is_of_etcd(*id));
-        let taken = imported.leases.iter().map(|lease| lease.id.get()).find(is_native);
-        taken.map_or(Ok(()), |lease| Err(ApplyError::LeaseExists { lease }))
+        for ImportedLease { id, owner, .. } in &imported.leases {
+            let id = id.get();
+            let Some(present) = self.view.lease(id) else { continue };
+            let is_foreign = present.owner != *owner || self.view.is_inherited(id);
+            if !present.is_of_etcd(id) || is_foreign && self.view.restore_keeps_locks() {
+                return Err(ApplyError::LeaseExists { lease: id });
+            }
+        }
+        Ok(())
     }
 
     /// Runs after all keys were replaced. The staged tables are published as a whole, so these keys go there.
     pub(super) fn import_leases(&mut self, imported: &ImportedLeases) {
         for ImportedLease { id, ttl_ms, owner } in &imported.leases {
-            self.grant_etcd_lease(Some(*id), owner, *ttl_ms);
+            if !self.view.restore_keeps_locks() || self.view.lease(id.get()).is_none() {
+                self.grant_etcd_lease(Some(*id), owner, *ttl_ms);
+            }
         }
         for (key, lease) in &imported.keys {
             let Some(held) = self.view.keys.get(key) else { continue };

@@ -7,6 +7,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use serde::Deserialize;
 use vaylix_rules::limits::check_secrets;
 
 use super::entry::{Attributes, Entry};
@@ -21,6 +22,9 @@ use crate::prefixes::{self, ManagedPrefix, PrefixRules};
 /// The prefix of the system records with the access rules.
 const ACCESS_RECORDS: &str = "access/";
 
+/// The prefix of the system records of users. The access rules define their content.
+pub const USER_RECORDS: &str = "access/user/";
+
 /// The system record of maintenance mode. The access rules define its content.
 pub const MAINTENANCE_RECORD: &str = "access/maintenance";
 
@@ -29,6 +33,12 @@ pub const ANONYMOUS: &str = vaylix_rules::limits::RESERVED_USER;
 
 /// What the history of a managed prefix says about a lock that was kept.
 const HISTORY_MESSAGE: &str = "held during a recovery";
+
+/// What tells a user from a dropped one of the same name.
+#[derive(Deserialize)]
+struct UserOrigin {
+    created_revision: u64,
+}
 
 impl StateView {
     /// The keys that have a lease, by lease.
@@ -72,12 +82,36 @@ impl StateView {
             self.put_record(name.into(), content.clone());
         }
         self.keep_secrets(later);
+        self.disown_replaced_users(&earlier);
 
         // Users are told from dropped ones by the revision that created them, so none may come again.
         self.access_revision = self.access_revision.max(later.access_revision);
         if self.system != earlier.system {
             self.access_revision += 1;
         }
+    }
+
+    /// A new user must not get the leases and writers of a dropped one of the same name. The leases expire.
+    fn disown_replaced_users(&mut self, earlier: &Self) {
+        for owner in earlier.usage_by_owner().into_keys() {
+            let created = self.user_created_revision(&owner);
+            if created.is_none() || created == earlier.user_created_revision(&owner) {
+                continue;
+            }
+            self.writers.end_all_of(&owner);
+            for id in earlier.leases_of(&owner) {
+                let Some(lease) = earlier.lease(id) else { continue };
+                self.keys.leases.remove(id);
+                self.keys.leases.insert(id, Lease { owner: ANONYMOUS.into(), ..lease.clone() });
+            }
+        }
+    }
+
+    /// None if there is no readable record of this user. A record has a version byte, and then a MessagePack map.
+    fn user_created_revision(&self, name: &str) -> Option<u64> {
+        let record = self.system_get(&format!("{USER_RECORDS}{name}"))?;
+        let user: UserOrigin = rmp_serde::from_slice(record.get(1..)?).ok()?;
+        Some(user.created_revision)
     }
 
     /// The earlier patterns stay if there is room, because they may mask restored keys.
@@ -104,11 +138,7 @@ impl StateView {
         self.key_history.configure(self.stored_prefixes(), self.moment());
     }
 
-    /// Adds the locks of a later state to this restored one, and takes its maintenance mode. Call it before
-    /// [`begin_rebuilt`](Self::begin_rebuilt).
-    ///
-    /// Returns the locks that were left out: a key without a lease is never replaced, and a low feature level has no
-    /// leases.
+    /// As [`keep_locks`](Self::keep_locks), and takes the maintenance mode of the later state.
     pub fn keep_held(&mut self, later: &Self) -> Vec<Key> {
         let maintenance = later.system_get(MAINTENANCE_RECORD);
         if maintenance != self.system_get(MAINTENANCE_RECORD) {
@@ -118,7 +148,14 @@ impl StateView {
                 None => self.remove_record(MAINTENANCE_RECORD),
             }
         }
+        self.keep_locks(later)
+    }
 
+    /// Adds the locks of a later state to this restored one. Call it before [`begin_rebuilt`](Self::begin_rebuilt).
+    ///
+    /// Returns the locks that were left out: a key without a lease is never replaced, and a low feature level has no
+    /// leases.
+    pub fn keep_locks(&mut self, later: &Self) -> Vec<Key> {
         let mut left_out = Vec::new();
         for (id, lease) in later.leases_from(0) {
             let is_same_lease = self.lease(id).is_some_and(|own| own.granted == lease.granted);

@@ -106,6 +106,10 @@ impl Changes {
         self.is_staged = true;
     }
 
+    pub(super) fn is_staged(&self) -> bool {
+        self.is_staged
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.each.is_empty() && self.replaced.is_none()
     }

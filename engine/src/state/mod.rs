@@ -68,6 +68,7 @@ mod held;
 mod history;
 mod image;
 mod index;
+mod kept_locks;
 pub mod key_history;
 mod keyspace;
 mod leases;
@@ -97,7 +98,7 @@ pub use entry::Entry;
 pub use etcd_read::{EtcdError, Listing};
 pub use excerpt::Excerpt;
 pub use folders::Child;
-pub use held::{ANONYMOUS, MAINTENANCE_RECORD};
+pub use held::{ANONYMOUS, MAINTENANCE_RECORD, USER_RECORDS};
 pub use history::{Event, History, HistoryEnd, HistoryExtent, Stretch};
 pub use image::DecodeError;
 pub use index::PREFETCH_KEYS_MAX;
@@ -346,7 +347,7 @@ impl OpContext<'_> {
     fn apply(&mut self, op: &Op<'_>, authorized_under: u64) -> (Outcome, u64) {
         let current = match op {
             Op::Sweep { .. } | Op::Mark | Op::Check { .. } | Op::Activate { .. } => true,
-            Op::EndLeases { .. } | Op::EndGrants { .. } => true,
+            Op::EndLeases { .. } | Op::EndGrants { .. } | Op::DisownGrants { .. } => true,
             Op::System { expect_revision, .. } => *expect_revision == self.view.access_revision,
             _ => authorized_under == self.view.access_revision,
         };
@@ -373,10 +374,16 @@ impl OpContext<'_> {
         let outcome =
             if self.view.quotas.is_empty() { self.outcome_of(op) } else { self.run_within_quotas(op) };
         if self.changes.replaced().is_some() && self.view.level >= FeatureLevel::ENDED_LEASES {
-            // Clients of etcd learn only from the end of their lease that they have lost a lock.
-            self.end_leases(&self.view.keys.leases.of_etcd().collect::<Vec<_>>());
+            let keeps_locks = is_restore(op) && self.view.restore_keeps_locks();
+            if !keeps_locks {
+                // Clients of etcd learn only from the end of their lease that they have lost a lock.
+                self.end_leases(&self.view.keys.leases.of_etcd().collect::<Vec<_>>());
+            }
             if let Op::ImportCommit { leases, .. } = op {
                 self.import_leases(leases);
+            }
+            if keeps_locks {
+                self.keep_locks();
             }
         }
         self.has_changed = self.view.revision != before || !self.changes.is_empty();
@@ -427,6 +434,11 @@ impl OpContext<'_> {
         id
     }
 
+    /// The ids of the living leases that these revisions have granted.
+    fn leases_of_grants(&self, grants: &[u64]) -> Vec<u64> {
+        grants.iter().filter_map(|grant| self.view.keys.leases.granted_at(*grant)).collect()
+    }
+
     /// Ends leases with their keys, and returns how many there were.
     fn end_leases(&mut self, leases: &[u64]) -> u64 {
         let mut known = self.shared.leases.write();
@@ -447,8 +459,7 @@ impl OpContext<'_> {
 
     /// Adds the changes of the operation to the history of keys, and to that of watches.
     fn record_changes(&mut self, op: &Op<'_>, author: [&str; 3]) {
-        let is_restore =
-            matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. } | Op::ImportCommit { .. });
+        let is_restore = is_restore(op);
         let mut at = self.view.moment();
         if matches!(op, Op::ImportCommit { .. }) {
             // Its leases have taken further revisions, but the keys with history have that of the restore.
@@ -467,7 +478,7 @@ impl OpContext<'_> {
                 base_revision: keys.base_revision(),
                 ends_leases: match op {
                     Op::Etcd(write) => matches!(write.change, Change::Revoke { .. }),
-                    _ => matches!(op, Op::EndLeases { .. } | Op::EndGrants { .. }),
+                    _ => matches!(op, Op::EndLeases { .. } | Op::EndGrants { .. } | Op::DisownGrants { .. }),
                 },
             };
             self.recorder.record(self.changes, origin);
@@ -561,9 +572,9 @@ impl OpContext<'_> {
             Op::EndWriters { owner } => Ok(Reply::Count(self.view.writers.end_all_of(owner))),
             Op::GrantLease { ttl_ms, owner } => Ok(Reply::Count(self.grant_lease(None, owner, *ttl_ms))),
             Op::EndLeases { leases } => Ok(Reply::Count(self.end_leases(leases))),
-            Op::EndGrants { grants } => {
-                let leases = grants.iter().filter_map(|grant| self.view.keys.leases.granted_at(*grant));
-                Ok(Reply::Count(self.end_leases(&leases.collect::<Vec<_>>())))
+            Op::EndGrants { grants } => Ok(Reply::Count(self.end_leases(&self.leases_of_grants(grants)))),
+            Op::DisownGrants { grants } => {
+                Ok(Reply::Count(self.disown_leases(&self.leases_of_grants(grants))))
             }
             Op::Lock { key, lease, value } => self.change_leases(|keys| keys.lock(key, *lease, value)),
             Op::Unlock { key, lease } => Ok(Reply::Bool(self.change_leases(|keys| keys.unlock(key, *lease)))),
@@ -646,6 +657,10 @@ impl OpContext<'_> {
         let revision = self.next_revision();
         WriteSet::new(&mut self.view.keys, self.changes, &self.shared.index, revision, self.view.level)
     }
+}
+
+fn is_restore(op: &Op<'_>) -> bool {
+    matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. } | Op::ImportCommit { .. })
 }
 
 fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {

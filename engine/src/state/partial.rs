@@ -92,7 +92,7 @@ impl UsedKeys {
                 }
             }
             // `Selection` keeps the keys that have a lease or expire.
-            Op::Sweep { .. } | Op::EndLeases { .. } | Op::EndGrants { .. } => {}
+            Op::Sweep { .. } | Op::EndLeases { .. } | Op::EndGrants { .. } | Op::DisownGrants { .. } => {}
             Op::Ping { .. } | Op::Mark | Op::Check { .. } | Op::Activate { .. } | Op::Forget { .. } => {}
             Op::RegisterWriter { .. } | Op::EndWriters { .. } | Op::GrantLease { .. } => {}
             Op::RestorePart { .. } | Op::RaiseRevision { .. } => {}

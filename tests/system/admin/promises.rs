@@ -137,13 +137,11 @@ fn streams_are_sessions_and_end_with_them_or_with_the_password() {
 fn a_client_of_etcd_learns_that_an_operator_has_taken_its_lock() {
     let node = Node::start(&[]);
     let (_, token) = create_token(&node.server, "vaylix", 0);
-    change(&node.server, "POST", "/v1/backups", json!({ "name": "empty.json" }));
-    let restore = |_: &str| _ = change(&node.server, "POST", "/v1/backups/empty.json/restore", json!({}));
     let clear = |_: &str| {
         _ = Connection::login(node.server.address()).unwrap().call(&Command::Clear).unwrap().unwrap()
     };
     let break_lock = |key: &str| _ = change(&node.server, "DELETE", &format!("/v1/locks/{key}"), Value::Null);
-    let steps: [&dyn Fn(&str); 3] = [&restore, &clear, &break_lock];
+    let steps: [&dyn Fn(&str); 2] = [&clear, &break_lock];
     for take in steps {
         let lease = json!({ "ID": node.etcd(&token, "lease/grant", &json!({ "TTL": 600 }))["ID"] });
         let lock = node.etcd(&token, "lock/lock", &json!({ "name": base64("leader"), "lease": lease["ID"] }));

@@ -28,6 +28,7 @@ mod planned_changes;
 mod programming;
 mod readiness;
 mod recover;
+mod restored_locks;
 mod revocations;
 mod setup;
 mod shared_connection;

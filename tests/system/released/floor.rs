@@ -208,6 +208,59 @@ fn a_new_cluster_with_a_member_of_the_previous_release_stays_at_the_floor_until_
     assert!(!run(&cluster, "upgrade status").ok().contains("After you finalize"));
 }
 
+#[test]
+#[ignore = "run by `tests/slow level_floor`"]
+fn every_restore_works_before_the_upgrade_is_finalized() {
+    // The source has recorded a revocation, which needs feature level 9.
+    let folder = scratch::directory().unwrap();
+    let file = folder.path().join("newer.json").display().to_string();
+    let source = Server::start(&[]).unwrap();
+    for line in ["user create gone --no-password", "user drop gone --yes", "user create kept --no-password"] {
+        ctl::run(&source, line).ok();
+    }
+    ctl::run(&source, "key put restored 1").ok();
+    ctl::run(&source, &format!("backup save {file} --with-users")).ok();
+    assert!(fs::read_to_string(&file).unwrap().contains("gone"));
+
+    let mut cluster = Cluster::prepare_with_proxies(3, &|_| SLOW_ELECTIONS.map(str::to_owned).to_vec());
+    cluster.use_program(2, Some(&previous_server()));
+    cluster.start_all();
+    await_level(&cluster, FLOOR);
+    cluster.promote(0, TIMEOUT).unwrap();
+    let run = |cluster: &Cluster, line: &str| ctl::run(cluster.server(0).unwrap(), line).ok();
+
+    // Returns the keys with a lease after a restore that removes the holder's user too.
+    let restore_under_lock = |cluster: &Cluster, option: &str| {
+        let token = run(cluster, "app create job --write jobs/ --print-token");
+        let mut job = cluster.nodes[0].login_with(Capabilities::REVISIONS);
+        job.call(&Command::Auth { user: "job".into(), password: token.trim().to_owned().into() })
+            .unwrap()
+            .unwrap();
+        let granted = job.call(&Command::GrantLease { ttl_ms: 600_000 }).unwrap().unwrap();
+        let Reply::Count(lease) = granted else { panic!("{granted:?}") };
+        job.call(&Command::Lock { key: "jobs/import".into(), lease, value: "".into() }).unwrap().unwrap();
+
+        run(cluster, &format!("backup restore --file {file} {option} --yes"));
+        cluster.expect_everywhere("restored", b"1");
+        assert!(run(cluster, "user list").contains("kept"));
+        run(cluster, "lock list")
+    };
+    for option in ["--with-users", "--with-credentials"] {
+        assert!(!restore_under_lock(&cluster, option).contains("jobs/import"), "as in the previous release");
+    }
+
+    // The node of the previous release has the same keys, and can read the restored users.
+    cluster.promote(2, TIMEOUT).unwrap();
+    let previous = cluster.server(2).unwrap();
+    assert_eq!(call(previous, &Command::Count), Ok(Reply::Count(1)));
+    assert!(ctl::run(previous, "user list").ok().contains("kept"));
+
+    replace(&mut cluster, 2, None);
+    cluster.promote(0, TIMEOUT).unwrap();
+    run(&cluster, "upgrade finalize --yes");
+    assert!(restore_under_lock(&cluster, "--with-users").contains("jobs/import"));
+}
+
 fn killed_leader(old: &OldData) {
     let mut cluster = old.unfinalized_cluster();
     cluster.set("upgrade", b"before");

@@ -11,6 +11,9 @@ use crate::views::{Entry, Keys, State};
 /// The most characters of a finding, which may quote large values.
 const DETAIL_LEN_MAX: usize = 600;
 
+/// The owner of the locks whose user has lost them in a restore.
+const ANONYMOUS: &str = "anonymous";
+
 /// A broken promise.
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
@@ -128,6 +131,7 @@ impl<'a> Transition<'a> {
             if let Some(new) = new
                 && old.is_none_or(|old| old.lease != new.lease)
                 && let Some(owner) = self.after.leases.get(&new.lease)
+                && owner != ANONYMOUS
                 && !self.after.allows(owner, "write", key)
             {
                 findings.add(
@@ -146,14 +150,13 @@ impl<'a> Transition<'a> {
             }
         }
         for (lease, owner) in &self.after.leases {
-            if !self.after.rights.contains_key(owner) {
+            if owner != ANONYMOUS && !self.after.rights.contains_key(owner) {
                 findings
                     .add("locks/lease-outlives-user", format!("{owner} is gone, and has the lease {lease}"));
             }
         }
         let kind = match self.effect() {
             Effect::Clear => "locks/holder-unaware-of-clear",
-            Effect::Restore(_) | Effect::RestoreWithUsers(_) => "locks/holder-unaware-of-restore",
             Effect::BreakLock => "locks/holder-unaware-of-break",
             _ => return,
         };
@@ -282,8 +285,25 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// A restore gives the keys of its backup. It may keep keys with a lease.
+    /// A restore gives the keys of its backup. Other keys with a lease keep their values and fencing tokens.
     pub(crate) fn check_restore(&self, backup: &BTreeMap<String, String>, findings: &mut Findings) {
+        let held = self.before.keys.iter().filter(|(key, old)| old.lease != 0 && !backup.contains_key(*key));
+        for (key, old) in held {
+            let is_kept = match self.after.keys.get(key) {
+                Some(new) => new.value == old.value && new.created == old.created,
+                // A waiter leaves its queue when its user loses the permission.
+                None => {
+                    !self.after.leases.contains_key(&old.lease) && key.ends_with(&format!("/{:x}", old.lease))
+                }
+            };
+            if !is_kept {
+                findings.add(
+                    "locks/restore-takes-lock",
+                    format!("{key} was {old:?}, and is {:?}", self.after.keys.get(key)),
+                );
+            }
+        }
+
         let mut expected = backup.clone();
         expected.retain(|key, _| self.after.keys.get(key).is_none_or(|entry| entry.lease == 0));
         findings.compare("recovery/restore-differs", &expected, &unleased_values(&self.after.keys));

@@ -4,6 +4,8 @@
 //! - **A value of another user stays.** A plain write keeps the lease of its key. If the history has another user
 //!   than the owner as the author of a value, the key leaves the lease before that ends. So does a setting that
 //!   got its lease before the history recorded such writes.
+//! - **A restore of users gives no lock away.** Nobody has asked it to break a lock, so the keys stay for one TTL
+//!   after their lease. A record tells a new leader that the last change of the rules was a restore.
 //! - **An upgrade ends no lease.** Release 0.12 let leases outlive their grant, and did not record who wrote their
 //!   keys. So a lease from before feature level 5 ends only with a change of the rules that takes one of its keys.
 
@@ -13,15 +15,19 @@ use arc_swap::Guard;
 use bytes::Bytes;
 use tracing::Span;
 use vaylix_consensus::{Author, NODE_ITSELF, Payload, Proposal};
-use vaylix_engine::Key;
 use vaylix_engine::etcd::{self, Change, Compare, Operand, Put, Step, Txn, Write};
 use vaylix_engine::op::Relation;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_engine::{FeatureLevel, Key};
 use vaylix_policy::ANONYMOUS;
 use vaylix_proto::{Command, ErrorReply, Permission, Text};
 
 use crate::core::execute::proposal_error;
+use crate::core::rbac::edit::Edit;
 use crate::core::{AuditDetails, Gateway, Identity, Policy, errors};
+
+/// The system record with the access revision that the last restore of users has created.
+const RESTORE_RECORD: &str = "restore/users";
 
 /// A lease that has to end.
 struct LostLease {
@@ -57,6 +63,18 @@ pub struct LostKeys {
     pub separable: Vec<Key>,
 }
 
+/// Marks the change that follows `policy` as a restore. None below the feature level that keeps locks.
+pub(crate) fn restore_mark(gateway: &Gateway, policy: &Policy) -> Option<Edit> {
+    if gateway.reader.feature_level() < FeatureLevel::KEPT_LOCKS {
+        return None;
+    }
+    Some(Edit { key: RESTORE_RECORD.to_owned(), record: Some((policy.revision() + 1).to_le_bytes().into()) })
+}
+
+fn follows_restore(root: &StateView) -> bool {
+    root.system_get(RESTORE_RECORD).is_some_and(|record| record[..] == root.access_revision().to_le_bytes())
+}
+
 /// The caller holds the lock for changes of the access rules. `replaced` are the rules that it has changed.
 pub(crate) async fn end_leases(gateway: &Gateway, replaced: Option<Arc<Policy>>) -> Result<(), ErrorReply> {
     let policy = Guard::into_inner(gateway.policy()?);
@@ -74,9 +92,10 @@ pub(crate) async fn end_leases(gateway: &Gateway, replaced: Option<Arc<Policy>>)
     let checked = checked.filter(precedes);
     let was_checked = checked.is_some();
     let before = checked.or(replaced.filter(precedes));
+    let keeps_locks = follows_restore(&root);
     let search = Search { root, policy: Arc::clone(&policy), before, was_checked };
     for (user, leases) in gateway.long_reads.run(move || search.by_user()).await? {
-        end_lost_leases(gateway, &user, leases, policy.revision()).await?;
+        end_lost_leases(gateway, &user, leases, policy.revision(), keeps_locks).await?;
     }
     *gateway.rules.leases_checked.lock() = Some(policy);
     Ok(())
@@ -87,6 +106,7 @@ async fn end_lost_leases(
     user: &str,
     leases: Vec<LostLease>,
     access_revision: u64,
+    keeps_locks: bool,
 ) -> Result<(), ErrorReply> {
     let mut unrecorded = Vec::new();
     for lease in &leases {
@@ -95,14 +115,16 @@ async fn end_lost_leases(
             let message = format!("the value stays without its lease: {reason}");
             write_for_history(gateway, release(key, lease.id), message, access_revision).await?;
         }
-        if lease.is_recorded {
+        if lease.is_recorded && !keeps_locks {
             let end = Payload::Command(Command::DropLease { lease: lease.id });
             write_for_history(gateway, end, reason, access_revision).await?;
         } else {
             unrecorded.push(lease.granted);
         }
     }
-    gateway.node.end_grants(&unrecorded).await.map_err(proposal_error)?;
+    let node = &gateway.node;
+    let ended = if keeps_locks { node.disown_grants(&unrecorded) } else { node.end_grants(&unrecorded) };
+    ended.await.map_err(proposal_error)?;
 
     let count = leases.len().to_string();
     tracing::info!(%user, count, "revoked leases with keys that their owner may no longer write; see the audit log for details");

@@ -178,8 +178,7 @@ pub(crate) async fn watch_orphans(gateway: Gateway) {
         let _lock = gateway.rules.change_lock.lock().await;
         if let Err(error) = lost_grants::end_leases(&gateway, None).await {
             tracing::debug!(%error, "cannot revoke leases whose owner lost the write permission; will retry");
-        }
-        if let Err(error) = end_orphans(&gateway).await {
+        } else if let Err(error) = end_orphans(&gateway).await {
             tracing::debug!(%error, "cannot revoke the leases of dropped users; will retry");
         }
     }

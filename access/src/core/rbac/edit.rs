@@ -50,11 +50,11 @@ impl Gateway {
             }
         };
         let ((result, drops_user, replaced), _) = self.write(authority, None, draft).await?;
-        // Before `end_orphans`, because only this step keeps the values that other users have written.
+        // Before `end_orphans`, because only this step keeps the values that other users have written, and the
+        // locks after a restore.
         if let Err(error) = lost_grants::end_leases(self, Some(replaced)).await {
             tracing::warn!(%error, "permissions changed; the leader will revoke leases whose owner lost the write permission");
-        }
-        if drops_user && let Err(error) = leases::end_orphans(self).await {
+        } else if drops_user && let Err(error) = leases::end_orphans(self).await {
             tracing::warn!(%error, "the user was dropped; the leader will revoke its remaining leases");
         }
         Ok(result)

@@ -167,7 +167,7 @@ impl<'a> Effects<'a> {
             // These change no present key.
             Op::System { .. } | Op::RegisterWriter { .. } | Op::Forget { .. } | Op::RestorePart { .. } => {}
             // Only the node itself proposes these.
-            Op::Sweep { .. } | Op::EndGrants { .. } | Op::EndWriters { .. } => {}
+            Op::Sweep { .. } | Op::EndGrants { .. } | Op::DisownGrants { .. } | Op::EndWriters { .. } => {}
             Op::Mark | Op::Check { .. } | Op::Activate { .. } | Op::RaiseRevision { .. } => {}
         }
     }

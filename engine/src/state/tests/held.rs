@@ -7,7 +7,7 @@ use crate::key::Key;
 use crate::prefixes::{HistoryLimits, PrefixRules};
 
 /// Through an image, as between two nodes or across a restart.
-fn stored(view: &StateView) -> StateView {
+pub(super) fn stored(view: &StateView) -> StateView {
     let mut image = Vec::new();
     view.encode(&mut image).unwrap();
     StateView::decode(&image[..]).unwrap()
@@ -20,11 +20,11 @@ fn go_back(present: &Fixture, mut earlier: StateView) -> (Fixture, Vec<Key>) {
     (Fixture::from_view(stored(&earlier)), left_out)
 }
 
-fn lease_of(fixture: &Fixture, key: &str) -> Option<u64> {
+pub(super) fn lease_of(fixture: &Fixture, key: &str) -> Option<u64> {
     fixture.state.root().get(key, fixture.now_ms).expect(key).lease().map(NonZeroU64::get)
 }
 
-fn is_queued(reply: &Reply) -> bool {
+pub(super) fn is_queued(reply: &Reply) -> bool {
     matches!(reply, Reply::Entries(entries) if entries[0].name == "place")
 }
 
@@ -205,6 +205,23 @@ fn the_access_rules_and_the_feature_level_are_those_of_the_later_state() {
         assert!(restored.access_revision() > old.state.root().access_revision());
         assert_eq!(Fixture::from_view(restored).run(&get("price")), value("right"));
     }
+}
+
+#[test]
+fn a_new_user_gets_no_lease_of_a_dropped_one_of_the_same_name() {
+    // {"created_revision": N}, after the version of the record.
+    let user = |created: u8| [&b"\x01\x81\xb0created_revision"[..], &[created]].concat();
+    let mut old = Fixture::latest();
+    put_record(&mut old, "access/user/ann", user(1));
+    put_record(&mut old, "access/user/bob", user(2));
+    let leases = ["ann", "bob"].map(|owner| old.grant(owner));
+    old.run(&lock("job", leases[0]));
+    let earlier = old.state.root();
+    old.apply(vec![Op::EndLeases { leases: vec![leases[0]] }]);
+    put_record(&mut old, "access/user/ann", user(4));
+
+    let restored = with_access_of(&old, earlier);
+    assert_eq!(leases.map(|id| &*restored.lease(id).unwrap().owner), [ANONYMOUS, "bob"]);
 }
 
 #[test]

@@ -147,10 +147,10 @@ fn a_key_has_a_deadline_or_a_lease() {
 }
 
 #[test]
-fn what_replaces_all_keys_takes_locks_and_queues_and_leaves_leases() {
-    let mut fixture = Fixture::latest();
-    let (one, two) = (fixture.grant("ann"), fixture.grant("bob"));
-    for clear in [true, false] {
+fn clear_and_a_restore_below_level_9_take_locks_and_queues_and_leave_leases() {
+    for (clear, level) in [(true, FeatureLevel::LATEST), (false, FeatureLevel::CREATION_ORDER)] {
+        let mut fixture = Fixture::activated(level);
+        let (one, two) = (fixture.grant("ann"), fixture.grant("bob"));
         fixture.run(&lock("job", one));
         fixture.run(&lock("job", two));
         if clear {

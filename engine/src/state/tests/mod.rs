@@ -7,6 +7,7 @@ mod etcd;
 mod folders;
 mod held;
 mod image;
+mod kept_locks;
 mod key_history;
 mod leases;
 mod model;

@@ -68,6 +68,30 @@ fn the_present_users_and_secret_patterns_stay() {
 }
 
 #[test]
+fn a_new_user_gets_no_lease_of_a_dropped_one_of_the_same_name() {
+    let (cluster, endpoint) = start_with_endpoint();
+    let run = |line: &str| ctl(&endpoint, &line.split(' ').chain(["--yes"]).collect::<Vec<_>>()).ok();
+    let log_in = |token: &str| {
+        let mut connection = at_leader(&cluster);
+        let login = Command::Auth { user: "job".into(), password: token.trim().to_owned().into() };
+        connection.call(&login).unwrap().unwrap();
+        connection
+    };
+    let first = run("app create job --write jobs/ --print-token");
+    let (lease, _, _) = ask_for(&mut log_in(&first), "jobs/import");
+    write(&cluster, b"good");
+    let at = last_change(&cluster);
+
+    run("user drop job");
+    run("role drop job");
+    let second = run("app create job --write jobs/ --print-token");
+    write(&cluster, b"mistake");
+    recover(&cluster.nodes[1], &format!("--at {at} --yes")).ok();
+    cluster.expect_everywhere("k", b"good");
+    log_in(&second).call(&Command::RenewLease { lease }).unwrap().unwrap_err();
+}
+
+#[test]
 fn with_users_the_result_lists_the_commands_that_end_the_access_which_has_returned() {
     let (cluster, endpoint) = start_with_endpoint();
     let run = |line: &str| ctl(&endpoint, &line.split(' ').chain(["--yes"]).collect::<Vec<_>>()).ok();

@@ -65,6 +65,22 @@ impl Production {
 }
 
 #[test]
+fn a_rebuild_of_an_earlier_time_keeps_the_locks_at_the_end_of_the_archive() {
+    let Some(mut production) = Production::start() else { return };
+    let at = last_change(&production.cluster);
+    ask_for(&mut at_leader(&production.cluster), "job");
+    write(&production.cluster, b"mistake");
+    flush(&production.cluster);
+    production.fail();
+    production.start_empty(&[0, 1, 2]);
+
+    let cluster = &production.cluster;
+    recover(&cluster.nodes[1], &format!("--from-archive --at {at} --with-users --yes")).ok();
+    cluster.expect_everywhere("k", b"old");
+    assert_eq!(ask_for(&mut at_leader(cluster), "job").1, "place");
+}
+
+#[test]
 fn empty_nodes_are_rebuilt_once_and_the_new_cluster_becomes_the_default() {
     let Some(mut production) = Production::start() else { return };
     let (_, _, old_token) = ask_for(&mut at_leader(&production.cluster), "old-job");
