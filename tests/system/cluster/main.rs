@@ -30,6 +30,7 @@ mod readiness;
 mod recover;
 mod restored_locks;
 mod revocations;
+mod second_cluster;
 mod setup;
 mod shared_connection;
 mod shutdown;
