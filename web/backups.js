@@ -183,7 +183,7 @@ export function backups(root) {
           "This backup already exists",
           `This node already has a backup named ${name}. The new backup will permanently overwrite it.`,
         ],
-      act: ({ name }) => post("/v1/backups", { name, keysOnly: keysOnly.box.checked }),
+      act: ({ name }, replace) => post("/v1/backups", { name, keysOnly: keysOnly.box.checked, replace }),
       done: (answer, { name }) => {
         toast(`${name}: ${many(answer.backup?.entryCount, "entry")}`);
         void shown.reload();
@@ -241,14 +241,15 @@ export function backups(root) {
       const submit = async (event) => {
         event.preventDefault();
         try {
-          if (!(await hasBackup(name.value))) return await transfer();
+          if (!(await hasBackup(name.value))) return await transfer(false);
           const loss = `This node already has a backup named ${name.value}. Uploading will permanently overwrite that backup.`;
-          fill(trouble, doubt("This backup already exists", loss, "Overwrite", transfer));
+          const overwrite = () => transfer(true);
+          fill(trouble, doubt("This backup already exists", loss, "Overwrite", overwrite));
         } catch (refusal) {
           fill(trouble, problem(refusal));
         }
       };
-      const transfer = async () => {
+      const transfer = async (replace) => {
         const bar = h("progress", { max: "1", value: 0, "aria-label": "Upload" });
         const told = h("p", { class: "muted", role: "status" }, "Uploading");
         const controller = new AbortController();
@@ -263,7 +264,7 @@ export function backups(root) {
             setText(told, part < 1 ? `Uploading: ${Math.floor(part * 10) * 10}%` : "Verifying the upload");
           };
           const answer = await upload(
-            path`/v1/backups/${name.value}/content`,
+            query(path`/v1/backups/${name.value}/content`, { replace }),
             file.files[0],
             progress,
             controller.signal,

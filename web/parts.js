@@ -530,7 +530,7 @@ export function formDialog({ title, intro, inputs, label, check, act, done, kind
               );
             // The user has cancelled during the check.
             if (state.isOver) return;
-            const answer = await whileSent(state, () => act(values));
+            const answer = await whileSent(state, () => act(values, isSure));
             close();
             done?.(answer, values);
           } catch (refusal) {

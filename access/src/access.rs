@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use vaylix_consensus::{BoxFuture, ForwardHandler, Node, host};
-use vaylix_engine::backups::IfExists;
 use vaylix_engine::dump::Purpose;
 use vaylix_proto::{Command, Dump, ErrorReply, Reply};
 
 use crate::archive::Archive;
-use crate::backup::{Backups, Scope, verification_reply};
+use crate::backup::{Backups, verification_reply};
 use crate::configuration::Configuration;
 use crate::core::auth::cache_sharing;
 use crate::core::auth::jwt::{Accepted, Rejection};
@@ -141,10 +140,7 @@ impl Access {
                 gateway.reauthorize(&mut authorized)?;
                 Ok(document)
             }
-            Command::BackupTo { path } => {
-                let is_admin = identity.is_admin();
-                backups.write_backup(path, Scope::Keys, IfExists::Replace, is_admin).await.map(|_| Reply::Ok)
-            }
+            Command::BackupTo { path } => backups.backup_to(path, identity.is_admin()).await,
             Command::BackupVerify(Dump::Inline(document)) => backups.verify_inline(document).await,
             Command::BackupVerify(Dump::File(path)) => {
                 Ok(verification_reply(backups.open_checked(path, Purpose::Verify).await?.checked()))

@@ -383,8 +383,11 @@ async fn upload_content(
     uri: Uri,
     body: Body,
 ) -> Result<Response> {
-    query::refuse_rest(&parameters(uri.query())?)?;
-    let (caller, upload) = backup::begin_upload(auth, backup_name(name)?).await?;
+    let mut parameters = parameters(uri.query())?;
+    let replaces = parameters.remove("replace").map_or(Ok(false), |value| switch("replace", &value))?;
+    query::refuse_rest(&parameters)?;
+
+    let (caller, upload) = backup::begin_upload(auth, backup_name(name)?, replaces).await?;
     let chunks = body.into_data_stream();
     let chunks = chunks.map(|chunk| chunk.map(Vec::from).map_err(|error| ApiError::field("body", error)));
     Ok(json::to_response(&backup::receive_upload(caller, upload, chunks).await?))

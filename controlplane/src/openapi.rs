@@ -158,7 +158,8 @@ fn backup_content() -> Value {
     let parameters = [path_parameter("name")];
     let bytes = json!({ "application/json": { "schema": { "type": "string", "format": "binary" } } });
     let file = json!({ "description": "The contents of the backup file.", "content": bytes });
-    let mut upload = method("upload_backup", "BackupService", &parameters, &done("UploadBackupResponse"));
+    let of_upload = [path_parameter("name"), in_query("replace", &json!({ "type": "boolean" }))];
+    let mut upload = method("upload_backup", "BackupService", &of_upload, &done("UploadBackupResponse"));
     upload["requestBody"] = json!({ "content": bytes });
     json!({ "get": method("download_backup", "BackupService", &parameters, &file), "put": upload })
 }

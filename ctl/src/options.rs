@@ -759,12 +759,15 @@ pub(crate) enum BackupVerb {
         #[arg(long)]
         replace: bool,
     },
-    /// Upload a backup to the node, replacing any backup with the same name
+    /// Upload a backup to the node
     Upload {
         /// Backup file, or - for standard input
         file: PathBuf,
         /// Backup name
         name: String,
+        /// Overwrite the backup if it exists
+        #[arg(long)]
+        replace: bool,
     },
 }
 

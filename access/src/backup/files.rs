@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, CheckedBackup, ContinueCheck, IfExists, Pass};
-use vaylix_engine::dump::access::has_access;
+use vaylix_engine::dump::access::{first_member, has_access};
 use vaylix_engine::dump::{Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
@@ -59,6 +59,16 @@ pub(super) fn check_replacement(
     if !is_admin && has_users() { Err(BackupError::HasAccess) } else { Ok(()) }
 }
 
+/// What the backup of this name has beside its keys. A missing or unreadable file has nothing.
+fn stored_scope(dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>) -> Scope {
+    let Ok(backup) = dir.open(path) else { return Scope::Keys };
+    match first_member(backup.content(should_continue)) {
+        Ok(Some(name)) if name == "access" => Scope::Users,
+        Ok(Some(name)) if name == "prefixes" => Scope::Prefixes,
+        Ok(_) | Err(_) => Scope::Keys,
+    }
+}
+
 impl Backups {
     /// Finds out when the last backup was made, in the background: the directory may be on a slow network file system.
     pub(crate) fn find_last_backup(&self) {
@@ -91,7 +101,17 @@ impl Backups {
         }
     }
 
-    pub(crate) async fn write_backup(
+    /// BACKUP TO, which always overwrites. A new file has only keys, and a replaced one keeps its scope.
+    pub(crate) async fn backup_to(&self, path: &Text, is_admin: bool) -> Result<Reply, ErrorReply> {
+        let read = |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+            Ok(stored_scope(dir, path, should_continue))
+        };
+        let scope = self.with_file(path, FileWork::Local, read).await?;
+        self.write_backup(path, scope, IfExists::Replace, is_admin).await?;
+        Ok(Reply::Ok)
+    }
+
+    pub(super) async fn write_backup(
         &self,
         path: &Text,
         scope: Scope,

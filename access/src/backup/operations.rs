@@ -357,7 +357,12 @@ impl Backups {
     }
 
     /// Starts an upload, and lists it as a session.
-    pub fn upload<'a>(&'a self, caller: &'a mut Caller, path: Text) -> CallFuture<'a, Upload> {
+    pub fn upload<'a>(
+        &'a self,
+        caller: &'a mut Caller,
+        path: Text,
+        if_exists: IfExists,
+    ) -> CallFuture<'a, Upload> {
         Box::pin(async move {
             let with_users = may_transfer_users(caller)?;
             let context = caller.authorize_operation(&upload_of(&path)).await?;
@@ -379,7 +384,7 @@ impl Backups {
                 // A short upload may have been received completely, and no longer listens.
                 _ = admit.send(());
                 check_replacement(dir, path, with_users, should_continue)?;
-                dir.receive(path, document, with_users, now_ms, should_continue, may_publish)
+                dir.receive((path, if_exists), document, with_users, now_ms, should_continue, may_publish)
             };
             let mut receiver = JoinSet::new();
             receiver.spawn(async move { Ok(backups.with_file(&path, FileWork::Transfer, receive).await?) });

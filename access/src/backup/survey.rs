@@ -133,7 +133,8 @@ mod tests {
         let dir = BackupDir::open_or_create(&temp.path().join("backups"), &data).unwrap();
         let document = br#"{"version":1,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,
             "entries":[{"key":"a","value":""},{"key":"b","value":"","expires_at_ms":20}]}"#;
-        dir.receive("x", [document.to_vec()], false, 10, &|| true, || true).unwrap();
+        dir.receive(("x", crate::IfExists::Refuse), [document.to_vec()], false, 10, &|| true, || true)
+            .unwrap();
 
         let empty = StateView::default();
         let mut state = State::new();

@@ -45,8 +45,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> R
     let mut caller = auth.identify().await?;
     let backups = &auth.access()?.backups;
     let scope = scope(request.keys_only, request.with_users, backups.whole_scope(&mut caller)?)?;
-    let if_exists = if request.keep_existing { IfExists::Refuse } else { IfExists::Replace };
-    let summary = backups.create(&mut caller, path, scope, if_exists).await?;
+    let summary = backups.create(&mut caller, path, scope, if_exists(request.replace)).await?;
     Ok(CreateBackupResponse {
         header: header(&caller),
         backup: Some(to_proto(&summary, summary.entry_count)),
@@ -256,10 +255,14 @@ pub(crate) fn while_permitted<T>(
 }
 
 /// Starts an upload.
-pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Caller, UploadRequest)> {
+pub(crate) async fn begin_upload(
+    auth: RequestAuth,
+    name: String,
+    replaces: bool,
+) -> Result<(Caller, UploadRequest)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let upload = auth.access()?.backups.upload(&mut caller, path).await?;
+    let upload = auth.access()?.backups.upload(&mut caller, path, if_exists(replaces)).await?;
     Ok((caller, UploadRequest { upload, auth }))
 }
 
@@ -327,11 +330,16 @@ pub(crate) async fn upload(
     let first =
         timeout(BODY_TIME_MAX, messages.next()).await.map_err(|_elapsed| ApiError::body_timed_out())?;
     let first = first.transpose()?.unwrap_or_default();
-    let upload =
-        auth.access()?.backups.upload(&mut caller, path(first.name)?).await.map_err(ApiError::from)?;
+    let access = auth.access()?;
+    let upload = access.backups.upload(&mut caller, path(first.name)?, if_exists(first.replace));
+    let upload = upload.await.map_err(ApiError::from)?;
     let later = messages.map(|message| message.map(|message| message.chunk));
     receive_upload(caller, UploadRequest { upload, auth }, tokio_stream::once(Ok(first.chunk)).chain(later))
         .await
+}
+
+fn if_exists(replaces: bool) -> IfExists {
+    if replaces { IfExists::Replace } else { IfExists::Refuse }
 }
 
 fn path(name: String) -> Result<Text> {

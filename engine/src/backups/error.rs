@@ -14,7 +14,9 @@ pub enum BackupError {
     #[error("backup path is outside the configured backup directory: {0}")]
     Rejected(String),
     /// A backup of this name exists, and must not be replaced.
-    #[error("invalid arguments: the backup {0} already exists; use --replace to overwrite it")]
+    #[error(
+        "invalid arguments: the backup {0} already exists; use --replace, or `replace` in the API, to overwrite it"
+    )]
     Exists(String),
     /// An I/O error of the operating system.
     #[error("filesystem I/O failed: {0}")]

@@ -73,6 +73,15 @@ pub enum IfExists {
     Refuse,
 }
 
+impl IfExists {
+    fn check(self, location: &BackupPath, path: &str) -> Result<(), BackupError> {
+        if self == Self::Refuse && location.directory.kind(&location.name)?.is_some() {
+            return Err(BackupError::Exists(path.to_owned()));
+        }
+        Ok(())
+    }
+}
+
 struct Inner {
     /// As configured by the operator, made absolute.
     path: PathBuf,
@@ -165,36 +174,28 @@ impl BackupDir {
         should_continue: ContinueCheck<'_>,
     ) -> Result<Summary, BackupError> {
         let location = self.0.locate_output(path)?;
-        let check_name = || {
-            if if_exists == IfExists::Refuse && location.directory.kind(&location.name)?.is_some() {
-                return Err(BackupError::Exists(path.to_owned()));
-            }
-            Ok(())
-        };
-        check_name()?;
+        if_exists.check(&location, path)?;
 
         let mut writer = self.0.begin(&location)?;
         let summary =
             writer.fill(should_continue, |sink| dump::write(view, settings, created_at_ms, sink))?;
         let _guard = self.0.lock_directory(&location.directory);
         // Another request may have taken the name meanwhile.
-        check_name()?;
+        if_exists.check(&location, path)?;
         writer.publish(&summary)?;
         Ok(summary)
     }
 
-    /// Stores the `chunks` of a document and writes its manifest. Replaces a backup of that name. The document
-    /// is checked while it arrives, and gets its name after that. Durable on return. `now_ms` (unix
-    /// milliseconds) decides which entries are live. `may_publish` is asked last, because a transfer can
-    /// outlast the permission for it.
+    /// Stores the `chunks` of a document and writes its manifest. The document is checked while it arrives, and
+    /// gets its name after that. Durable on return. `now_ms` (unix milliseconds) decides which entries are live.
+    /// `may_publish` is asked last, because a transfer can outlast the permission for it.
     ///
     /// # Errors
-    /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document,
-    /// or [`BackupError::HasAccess`] without `accepts_access`. The previous backup is unchanged, as for
-    /// [`write`](Self::write).
+    /// Those of [`write`](Self::write), the error in the document, or [`BackupError::HasAccess`] without
+    /// `accepts_access`. The previous backup is unchanged, as for `write`.
     pub fn receive(
         &self,
-        path: &str,
+        (path, if_exists): (&str, IfExists),
         chunks: impl IntoIterator<Item = Vec<u8>>,
         accepts_access: bool,
         now_ms: u64,
@@ -202,6 +203,8 @@ impl BackupDir {
         may_publish: impl FnOnce() -> bool,
     ) -> Result<Checked, BackupError> {
         let location = self.0.locate_output(path)?;
+        if_exists.check(&location, path)?;
+
         let mut writer = self.0.begin(&location)?;
         let check = upload::fill_checked(&mut writer, chunks.into_iter(), now_ms, should_continue)?;
         let checked = check.found.clone();
@@ -212,6 +215,8 @@ impl BackupDir {
             return Err(BackupError::Stopped);
         }
         let _guard = self.0.lock_directory(&location.directory);
+        // Another request may have taken the name meanwhile.
+        if_exists.check(&location, path)?;
         let stamp = writer.publish(&checked.summary)?;
         self.0.last_check.remember(Arc::new(check), stamp);
         Ok(checked)

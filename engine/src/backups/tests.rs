@@ -356,7 +356,15 @@ fn a_check_is_repeated_when_the_bytes_have_changed_or_an_entry_has_expired() {
     let document = r#"{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[
         {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":30},
         {"key":"b","value_base64":"Yg==","version":1,"expires_at_ms":20}]}"#;
-    dir.receive("x.json", [document.as_bytes().to_vec()], false, 10, CONTINUE, || true).unwrap();
+    dir.receive(
+        ("x.json", super::IfExists::Replace),
+        [document.as_bytes().to_vec()],
+        false,
+        10,
+        CONTINUE,
+        || true,
+    )
+    .unwrap();
     let check = |now_ms| dir.open("x.json").unwrap().check(Purpose::Verify, now_ms, CONTINUE);
     assert_eq!(check(19).unwrap().checked().live_count_holds_ms, 10..20, "the check of the upload is used");
     assert_eq!([20, 30, 19].map(|now_ms| check(now_ms).unwrap().checked().live_count), [1, 0, 2]);
@@ -370,7 +378,15 @@ fn a_restore_does_not_read_an_upload_again_to_check_it_unless_the_file_has_chang
     let dir = open(parent.path());
     let document = r#"{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[
         {"key":"a","value_base64":"YQ==","version":1,"expires_at_ms":20}]}"#;
-    dir.receive("x.json", [document.as_bytes().to_vec()], false, 10, CONTINUE, || true).unwrap();
+    dir.receive(
+        ("x.json", super::IfExists::Replace),
+        [document.as_bytes().to_vec()],
+        false,
+        10,
+        CONTINUE,
+        || true,
+    )
+    .unwrap();
     let check = |purpose, should_continue| dir.open("x.json").unwrap().check(purpose, 30, should_continue);
     // Any read fails.
     let without_reading = |purpose| check(purpose, &|| false);
@@ -575,7 +591,9 @@ fn an_endless_upload_ends_when_it_is_no_text_is_stopped_or_cannot_be_written() {
     let dir = scratch();
     let failure = |backups: BackupDir, byte, should_continue| {
         let chunks = std::iter::repeat(vec![byte; 1024]);
-        backups.receive("x.json", chunks, false, NOW_MS, should_continue, || true).unwrap_err()
+        backups
+            .receive(("x.json", super::IfExists::Replace), chunks, false, NOW_MS, should_continue, || true)
+            .unwrap_err()
     };
     let not_text = failure(open(dir.path()), 0x80, CONTINUE);
     assert!(matches!(not_text, BackupError::Io(error) if error.kind() == io::ErrorKind::InvalidData));
@@ -592,9 +610,23 @@ fn a_received_backup_gets_its_name_only_when_it_is_complete() {
     write(&backups, "one.json", "one").unwrap();
     let document = fs::read(dir.path().join("one.json")).unwrap();
     let receive = |bytes: &[u8]| {
-        backups.receive("two.json", bytes.chunks(7).map(Vec::from), false, NOW_MS, CONTINUE, || true)
+        backups.receive(
+            ("two.json", super::IfExists::Replace),
+            bytes.chunks(7).map(Vec::from),
+            false,
+            NOW_MS,
+            CONTINUE,
+            || true,
+        )
     };
-    let refused = backups.receive("two.json", [document.clone()], false, NOW_MS, CONTINUE, || false);
+    let refused = backups.receive(
+        ("two.json", super::IfExists::Replace),
+        [document.clone()],
+        false,
+        NOW_MS,
+        CONTINUE,
+        || false,
+    );
     assert!(matches!(refused, Err(BackupError::Stopped)));
     for bytes in [&document[..document.len() - 1], b"".as_slice(), b"{}".as_slice(), b"text".as_slice()] {
         assert!(receive(bytes).is_err());

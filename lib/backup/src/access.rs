@@ -125,6 +125,14 @@ pub(super) fn unique<'a>(
 /// # Errors
 /// Those of `source`.
 pub fn has_access(source: impl Read) -> io::Result<bool> {
+    Ok(first_member(source)?.as_deref() == Some("access"))
+}
+
+/// The name of the first member of a document, if it begins as one.
+///
+/// # Errors
+/// Those of `source`.
+pub fn first_member(source: impl Read) -> io::Result<Option<String>> {
     struct FirstName<'a>(&'a mut Option<String>);
 
     impl<'de> Visitor<'de> for FirstName<'_> {
@@ -145,6 +153,6 @@ pub fn has_access(source: impl Read) -> io::Result<bool> {
     match serde_json::Deserializer::from_reader(source).deserialize_map(FirstName(&mut first)) {
         Err(error) if error.is_io() => Err(error.into()),
         // The parser complains of the members that were not read.
-        Ok(()) | Err(_) => Ok(first.as_deref() == Some("access")),
+        Ok(()) | Err(_) => Ok(first),
     }
 }

@@ -239,6 +239,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(backup.create_backup(CreateBackupRequest {
                 name: name(),
                 keys_only: true,
+                replace: true,
                 ..Default::default()
             }))
         }
@@ -248,7 +249,11 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "DeleteBackup" => call!(backup.delete_backup(DeleteBackupRequest { name: name() })),
         "DownloadBackup" => call!(backup.download_backup(DownloadBackupRequest { name: name() })),
         "UploadBackup" => {
-            let messages = tokio_stream::once(UploadBackupRequest { name: name(), chunk: b"{}".to_vec() });
+            let messages = tokio_stream::once(UploadBackupRequest {
+                name: name(),
+                chunk: b"{}".to_vec(),
+                replace: true,
+            });
             call!(backup.upload_backup(messages))
         }
         "RestoreBackup" => {
@@ -402,6 +407,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(backup.create_backup(CreateBackupRequest {
                 name: "users".to_owned(),
                 with_users: Some(true),
+                replace: true,
                 ..Default::default()
             }))
         }

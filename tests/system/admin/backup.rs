@@ -97,7 +97,7 @@ fn backups_are_transferred_over_both_protocols() {
         }
         assert!(bytes == document, "both return the same");
 
-        let name = UploadBackupRequest { name: "two.json".to_owned(), chunk: Vec::new() };
+        let name = UploadBackupRequest { name: "two.json".to_owned(), ..Default::default() };
         let chunks = document
             .chunks(60_000)
             .map(|chunk| UploadBackupRequest { chunk: chunk.to_vec(), ..Default::default() });
@@ -169,8 +169,11 @@ fn waiting_uploads_do_not_block_the_running_ones_of_their_connection() {
         let client = BackupServiceClient::new(channel(address).await);
         let mut uploads = JoinSet::new();
         for number in 0..8 {
-            let message =
-                |chunk: &[u8]| UploadBackupRequest { name: format!("{number}.json"), chunk: chunk.to_vec() };
+            let message = |chunk: &[u8]| UploadBackupRequest {
+                name: format!("{number}.json"),
+                chunk: chunk.to_vec(),
+                replace: false,
+            };
             let messages: Vec<_> = document.chunks(60_000).map(message).collect();
             let mut client = client.clone();
             uploads.spawn(async move { client.upload_backup(by_admin(tokio_stream::iter(messages))).await });

@@ -360,7 +360,7 @@ fn an_upload_is_a_session_and_replaces_no_backup_after_its_access() {
         let mut socket = http::connect(admin_address(&node.server)).unwrap();
         let head = format!("host: x\r\nauthorization: Bearer {token}\r\ncontent-length: {}", document.len());
         let head = format!("{head}\r\ncontent-type: application/json");
-        write!(socket, "PUT /v1/backups/nightly.json/content HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
+        write!(socket, "PUT /v1/backups/nightly.json/content?replace HTTP/1.1\r\n{head}\r\n\r\n").unwrap();
         socket.write_all(first).unwrap();
         wait::until("the upload is listed", || (node.streams_of(user) == ["admin"]).then_some(()));
         change(&node.server, "DELETE", &format!("/v1/users/{user}"), Value::Null);

@@ -218,7 +218,7 @@ fn applications_log_in_as_before_on_new_nodes() {
     for line in [
         "backup download all.json -",
         &format!("backup upload {file} forged.json"),
-        &format!("backup upload {plain} all.json"),
+        &format!("backup upload {plain} all.json --replace"),
         "backup create all.json --replace",
         "backup delete all.json --yes",
     ] {

@@ -395,7 +395,7 @@ fn a_backup_has_all_that_its_login_may_read_also_at_a_follower() {
     let file = file_in(&dir, "all.json");
     let parts = |answer: Value| ["prefixes", "access"].map(|part| answer["backup"].get(part).is_some());
 
-    for (user, password, option, body, expected) in [
+    for (user, password, option, mut body, expected) in [
         ("job", &*token, "", json!({ "name": "b" }), [true, false]),
         ("vaylix", "vaylix", "", json!({ "name": "b" }), [true, true]),
         ("vaylix", "vaylix", " --keys-only", json!({ "name": "b", "keysOnly": true }), [false, false]),
@@ -404,9 +404,10 @@ fn a_backup_has_all_that_its_login_may_read_also_at_a_follower() {
             let line = format!("backup {command}{option} --replace --json");
             assert_eq!(parts(run_as(user, password, &at, &line).json()), expected, "{user}: {line}");
         }
+        body["replace"] = true.into();
         assert_eq!(parts(create_by_http(follower, user, password, &body).1), expected, "{user}: {body}");
     }
-    let without_users = json!({ "name": "b", "withUsers": false });
+    let without_users = json!({ "name": "b", "withUsers": false, "replace": true });
     assert_eq!(parts(create_by_http(follower, "vaylix", "vaylix", &without_users).1), [true, false]);
     run_as("job", &token, &at, "backup create other --with-users").failed(1, "SRV-017");
 }
@@ -427,12 +428,66 @@ fn a_created_backup_replaces_another_only_on_request() {
     for name in ["b", &stored] {
         run(&at, &format!("backup create {name}")).failed(1, "use --replace");
     }
-    let keeping = json!({ "name": "b", "keepExisting": true });
+    let keeping = json!({ "name": "b" });
     assert_eq!(create_by_http(server.admin_address().unwrap(), "vaylix", "vaylix", &keeping).0, 400);
     assert!(keys_in(&stored).is_empty());
 
     run(&at, "backup create b --replace").ok();
     assert_eq!(keys_in(&stored), ["a"]);
+}
+
+#[test]
+fn an_uploaded_backup_replaces_another_only_on_request() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "new.json");
+    let stored = server.data_dir().join("backups/b").display().to_string();
+    run_all(&at, &["backup create b", "key put a 1", &format!("backup save {file}")]);
+
+    let authorization = http::basic("vaylix", "vaylix");
+    let upload_by_http = |query: &str| {
+        let path = format!("/v1/backups/b/content{query}");
+        let headers = [("authorization", &*authorization)];
+        let content = fs::read(&file).unwrap();
+        http::request(server.admin_address().unwrap(), "PUT", &path, &headers, &content).unwrap().status
+    };
+    assert_eq!(upload_by_http(""), 400);
+    for name in ["b", &stored] {
+        run(&at, &format!("backup upload {file} {name}")).failed(1, "use --replace");
+    }
+    assert!(keys_in(&stored).is_empty());
+
+    run(&at, &format!("backup upload {file} b --replace")).ok();
+    assert_eq!(keys_in(&stored), ["a"]);
+    assert_eq!(upload_by_http("?replace"), 200);
+}
+
+#[test]
+fn the_data_plane_keeps_the_scope_of_a_backup_that_it_replaces() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    run_all(&at, &["prefix set shop/", "backup create whole", "backup create keys --keys-only"]);
+    let without_users = json!({ "name": "settings", "withUsers": false });
+    assert_eq!(create_by_http(server.admin_address().unwrap(), "vaylix", "vaylix", &without_users).0, 200);
+    run(&at, "key put a 1").ok();
+
+    let mut connection = Connection::login(server.address()).unwrap();
+    for (name, expected) in [
+        ("whole", [true, true]),
+        ("settings", [true, false]),
+        ("keys", [false, false]),
+        ("new", [false, false]),
+    ] {
+        connection.call(&Command::BackupTo { path: name.into() }).unwrap().unwrap();
+        let stored = server.data_dir().join("backups").join(name).display().to_string();
+        assert_eq!(keys_in(&stored), ["a"]);
+        assert_eq!(
+            ["prefixes", "access"].map(|part| document(&stored).get(part).is_some()),
+            expected,
+            "{name}"
+        );
+    }
 }
 
 #[test]

@@ -155,7 +155,7 @@ const NESTED: Row = method(1, r#"POST /v1/prefixes {"prefix":"shop/db/","history
     .by_operator(Effect::Prefixes);
 const FLAG_SET: Row =
     method(0, r#"POST /v1/prefixes {"prefix":"flags/","flags":"shop"}"#).by_operator(Effect::Prefixes);
-const BACKUP: Row = method(1, r#"POST /v1/backups {"name":"all.json","withUsers":true}"#)
+const BACKUP: Row = method(1, r#"POST /v1/backups {"name":"all.json","withUsers":true,"replace":true}"#)
     .by_operator(Effect::Backup("all.json"));
 const BACKUP_TO: Row = command(1, "backup to keys.json").by_operator(Effect::Backup("keys.json"));
 const BACKUP_INLINE: Row = command(1, "backup").by_operator(Effect::Backup(INLINE_BACKUP));

@@ -691,7 +691,11 @@ mod tests {
 
         let refused = access
             .backups
-            .upload(&mut Caller::new(gateway.clone(), client, [1; 16]), "new.json".into())
+            .upload(
+                &mut Caller::new(gateway.clone(), client, [1; 16]),
+                "new.json".into(),
+                crate::IfExists::Refuse,
+            )
             .await;
         assert_eq!(refused.unwrap_err().reply.known_code(), Some(Code::MemoryLimitReached));
         gateway.close().await;

@@ -24,7 +24,7 @@ use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
 use crate::interruption;
 use crate::options::{BackupContent, BackupVerb};
-use crate::output::{Progress, Ui, can_ask, print_status, write};
+use crate::output::{Progress, Ui, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, escaped, keys, time, yes_or_no};
 
@@ -77,10 +77,12 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             session.change(message, &format!("backup {name} deleted")).await
         }
         BackupVerb::Download { name, file, replace } => download(session, name, file, *replace).await,
-        BackupVerb::Upload { file, name } => {
+        BackupVerb::Upload { file, name, replace } => {
             check_manifest(file)?;
-            confirm_replacement(&mut session, name).await?;
-            let answer = upload(&mut session.client, local(file)?, name).await?;
+            if !replace {
+                previous_release::refuse_existing(&mut session.client, name).await?;
+            }
+            let answer = upload(&mut session.client, local(file)?, name, *replace).await?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
     }
@@ -94,28 +96,19 @@ async fn create(
 ) -> Result<(), Error> {
     // The node that answers the first requests may be unable to make a backup.
     session.client.allow_change_of_node();
-    // A node of 0.19 ignores `keep_existing`.
-    if !replaces && find(&mut session.client, name).await?.is_some() {
-        return Err(Error::Local(format!("the backup {name} already exists; use --replace to overwrite it")));
+    if !replaces {
+        previous_release::refuse_existing(&mut session.client, name).await?;
     }
     let message = CreateBackupRequest {
         name: name.to_owned(),
         with_users: previous_release::with_users(&mut session.client, content).await?,
         with_prefixes: !content.keys_only,
         keys_only: content.keys_only,
-        keep_existing: !replaces,
+        replace: replaces,
     };
     let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
     remark_on_leased_keys(answer.leased_key_count)?;
     session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
-}
-
-/// The node's backup of this name; none also if the login may not list backups.
-async fn find(client: &mut Client, name: &str) -> Result<Option<Backup>, Error> {
-    let all =
-        client.list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token).await;
-    let all = unless_denied(all)?.unwrap_or_default();
-    Ok(all.backups.into_iter().find(|backup| backup.name == name.trim_start_matches("./")))
 }
 
 /// Tells the age of the leader's backup. Refuses it if the `first` node has another one of this name: that is
@@ -156,17 +149,6 @@ pub(super) fn check_name(name: &str, instead: &str) -> Result<(), Error> {
         "expected the name of a backup on the node (see `backup list`), but {name} is a path on this \
          machine: {instead}"
     )))
-}
-
-/// Asks before an upload replaces a backup. Scripts replace their backups without `--yes`.
-async fn confirm_replacement(session: &mut Session, name: &str) -> Result<(), Error> {
-    if !can_ask() {
-        return Ok(());
-    }
-    let Some(old) = find(&mut session.client, name).await? else { return Ok(()) };
-    let effect =
-        format!("the existing backup {name} from {} will be replaced", time::timestamp(old.modified_at_ms));
-    session.confirm(&effect, &format!("Replace {name}")).await
 }
 
 fn remark_on_leased_keys(count: u64) -> Result<(), Error> {
@@ -370,7 +352,7 @@ async fn restore_file(
     let content = local(file)?;
     let mut interrupted = std::pin::pin!(interruption::catch()?);
     let uploaded = tokio::select! {
-        uploaded = upload(&mut session.client, content, &name) => uploaded,
+        uploaded = upload(&mut session.client, content, &name, false) => uploaded,
         () = &mut interrupted => return Err(Error::Local("interrupted; nothing was restored".to_owned())),
     };
     let uploaded = match uploaded {
@@ -634,6 +616,7 @@ pub(super) async fn upload(
     client: &mut Client,
     (file, mut input, total): Upload<'_>,
     name: &str,
+    replace: bool,
 ) -> Result<UploadBackupResponse, Error> {
     let node = client.connected_node().await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_BUFFERED_MAX);
@@ -642,7 +625,7 @@ pub(super) async fn upload(
     let mut service = BackupServiceClient::new(node.channel.clone());
     let sending = async {
         let mut progress = Progress::of_transfer(file.display().to_string(), (total > 0).then_some(total));
-        let mut message = UploadBackupRequest { name: name.to_owned(), chunk: Vec::new() };
+        let mut message = UploadBackupRequest { name: name.to_owned(), chunk: Vec::new(), replace };
         let mut count = 0;
         // A server that refuses the upload stops reading; its response contains the reason.
         while sender.send(message).await.is_ok() {
@@ -655,7 +638,7 @@ pub(super) async fn upload(
                 break;
             }
             chunk.truncate(count);
-            message = UploadBackupRequest { name: String::new(), chunk };
+            message = UploadBackupRequest { chunk, ..UploadBackupRequest::default() };
         }
         // Closing the channel marks the end of the file.
         drop(sender);

@@ -1,7 +1,9 @@
 //! Gets the same results from a node of 0.19. It ignores the newer fields of a request, and saves or
 //! restores only the keys unless the request names more.
 
-use vaylix_admin_proto::v1::{GetSessionRequest, RestoreBackupRequest, RestoreBackupResponse};
+use vaylix_admin_proto::v1::{
+    GetSessionRequest, ListBackupsRequest, RestoreBackupRequest, RestoreBackupResponse,
+};
 use vaylix_proto::Permission;
 use vaylix_rules::limits::RESERVED_USER;
 
@@ -9,6 +11,17 @@ use crate::commands::access::unless_denied;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::options::BackupContent;
+
+/// Fails if the node lists a backup of this name, which a node of 0.19 would replace.
+pub(super) async fn refuse_existing(client: &mut Client, name: &str) -> Result<(), Error> {
+    let all =
+        client.list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token).await;
+    let all = unless_denied(all)?.unwrap_or_default();
+    if all.backups.iter().any(|backup| backup.name == name.trim_start_matches("./")) {
+        return Err(Error::Local(format!("the backup {name} already exists; use --replace to overwrite it")));
+    }
+    Ok(())
+}
 
 /// The field `with_users` of a request for this content.
 pub(super) async fn with_users(client: &mut Client, content: BackupContent) -> Result<Option<bool>, Error> {

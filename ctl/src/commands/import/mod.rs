@@ -146,7 +146,7 @@ async fn write(session: &mut Session, backup: Upload<'_>) -> Result<(), Error> {
 }
 
 async fn restore(session: &mut Session, backup: Upload<'_>, name: &str) -> Result<(), Error> {
-    let uploaded = upload(&mut session.client, backup, name).await?;
+    let uploaded = upload(&mut session.client, backup, name, false).await?;
     check_empty(session).await?;
     let request = RestoreBackupRequest { name: name.to_owned(), ..Default::default() };
     let entry_count = uploaded.backup.map_or(0, |backup| backup.live_count);
