@@ -34,6 +34,9 @@ use crate::errors;
 /// The format version that this release writes.
 const VERSION: u8 = 1;
 
+/// The length of [`Bootstrap::retired`]. A rebuild computes one password hash for each entry.
+const RETIRED_CREDENTIALS_MAX: usize = 16;
+
 /// The prefix of all access records.
 pub const PREFIX: &str = "access/";
 /// Followed by the name of a [`User`].
@@ -169,6 +172,27 @@ pub struct Bootstrap {
     pub user: String,
     /// Argon2id hash of the configured password; the user's current password may be another one.
     pub password_hash: String,
+    /// The credentials that the configuration has replaced, oldest first, each with an empty list of its own.
+    /// Release 0.19 ignores this field, and does not write it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<Self>,
+}
+
+impl Bootstrap {
+    /// Credentials that have replaced no others.
+    #[must_use]
+    pub fn new(user: &str, password_hash: &str) -> Self {
+        Self { user: user.to_owned(), password_hash: password_hash.to_owned(), retired: Vec::new() }
+    }
+
+    /// The record after the configuration has replaced these credentials.
+    #[must_use]
+    pub fn replaced_by(&self, user: &str, password_hash: &str) -> Self {
+        let mut retired = self.retired.clone();
+        retired.push(Self::new(&self.user, &self.password_hash));
+        retired.drain(..retired.len().saturating_sub(RETIRED_CREDENTIALS_MAX));
+        Self { retired, ..Self::new(user, password_hash) }
+    }
 }
 
 /// Whether maintenance mode is on. No record means that it never was.
@@ -219,7 +243,7 @@ mod tests {
     #[test]
     fn records_survive_the_round_trip() {
         let role = Role { grants: vec![("read".into(), "app:*".into())] };
-        let bootstrap = Bootstrap { user: "root".into(), password_hash: "h".into() };
+        let bootstrap = Bootstrap::new("root", "g").replaced_by("root", "h");
         assert!(decode::<User>("k", &encode(&user()).unwrap()).unwrap() == user());
         assert_eq!(decode::<Role>("k", &encode(&role).unwrap()).unwrap(), role);
         assert!(decode::<Bootstrap>("k", &encode(&bootstrap).unwrap()).unwrap() == bootstrap);

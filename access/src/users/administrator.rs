@@ -4,6 +4,9 @@
 //! that node. To detect a change, the node stores the pair that it joined with, or last saw in force, in its
 //! data directory. So neither a new node nor a node with outdated settings replaces the password.
 //!
+//! A rebuilt node has no stored pair. It applies its own unless the cluster has retired that, so the saved settings
+//! of an earlier year revive no password. A standalone server stores its pair only once it has retired another.
+//!
 //! Only a leader applies its pair. A node asks for leadership only to give an administrator back the password
 //! that a mistyped user name has removed. With a wider rule, the mistake itself would take effect at once.
 
@@ -57,11 +60,7 @@ impl Users {
     /// that may be an application's are never applied.
     pub(crate) async fn apply_administrator(&self, administrator: Administrator) -> Result<(), OpenError> {
         if self.gateway.node.rpc_handler().is_none() {
-            if self.refuses(&administrator).await? {
-                return Ok(());
-            }
-            self.bootstrap(&administrator).await?;
-            return self.warn_of_replaced_default(&administrator);
+            return self.apply_on_standalone(&administrator).await;
         }
         let pair = self.compare_pair(&administrator).await?;
         if pair != Pair::Unchanged && !self.gateway.node.is_initialized() {
@@ -71,6 +70,31 @@ impl Users {
             (pair != Pair::Unchanged).then(|| self.gateway.begin_start_write(StartWrite::Administrator));
         self.gateway.spawn(self.clone().settle_administrator(administrator, pair, pending));
         Ok(())
+    }
+
+    async fn apply_on_standalone(&self, administrator: &Administrator) -> Result<(), OpenError> {
+        if self.refuses(administrator).await? {
+            return Ok(());
+        }
+        if self.find_retired(administrator).await?.is_some()
+            && self.compare_pair(administrator).await? != Pair::Changed
+        {
+            tracing::warn!(
+                "the configured administrator name and password have no effect, because the restored data has \
+                 replaced them with later ones. Configure those, or a new password"
+            );
+            return Ok(());
+        }
+
+        self.bootstrap(administrator).await?;
+        let applied = self.gateway.policy()?.bootstrap.clone();
+        if let Some(applied) = applied
+            && !applied.retired.is_empty()
+            && self.is_administrator_created()
+        {
+            self.remember(&applied).await?;
+        }
+        self.warn_of_replaced_default(administrator)
     }
 
     /// Whether the configured credentials were applied since the gateway was opened, rather than found unchanged.
@@ -95,7 +119,7 @@ impl Users {
                 return Ok(Pair::Unchanged);
             }
             let password_hash = self.gateway.auth.hasher.hash(administrator.password.clone()).await?;
-            self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
+            self.remember(&Bootstrap::new(&administrator.user, &password_hash)).await?;
             return Ok(Pair::Unchanged);
         }
         let Some(stored) = stored else { return Ok(Pair::Unrecorded) };
@@ -108,17 +132,16 @@ impl Users {
     async fn settle_administrator(
         self,
         administrator: Administrator,
-        pair: Pair,
+        mut pair: Pair,
         mut pending: Option<PendingWrite>,
     ) {
         self.gateway.node.wait_for_first_catch_up().await;
 
-        let is_changed = pair != Pair::Unchanged;
         let mut has_led = false;
         let mut differing = None;
         let mut differs_since = None;
         loop {
-            let settled = self.try_to_settle(&administrator, is_changed, &mut differing).await;
+            let settled = self.try_to_settle(&administrator, &mut pair, &mut differing).await;
             let is_overdue = differing.is_some()
                 && differs_since.get_or_insert_with(Instant::now).elapsed() > UNSETTLED_TIME_MAX;
             // A leader that cannot store the pair, as on a full disk, must not lock its administrator out.
@@ -188,13 +211,22 @@ impl Users {
     async fn try_to_settle(
         &self,
         administrator: &Administrator,
-        is_changed: bool,
+        pair: &mut Pair,
         differing: &mut Option<Bootstrap>,
     ) -> Result<bool, OpenError> {
         let node = &self.gateway.node;
         if !node.is_leader() && !node.is_caught_up() {
             return Ok(false);
         }
+        if *pair == Pair::Unrecorded
+            && differing.is_none()
+            && let Some(retired) = self.find_retired(administrator).await?
+        {
+            self.remember(&retired).await?;
+            *pair = Pair::Unchanged;
+        }
+
+        let is_changed = *pair != Pair::Unchanged;
         if is_changed || self.gateway.policy()?.bootstrap.is_none() {
             // A refused pair is not remembered, so that its correction does not count as a change.
             if self.refuses(administrator).await? {
@@ -236,6 +268,20 @@ impl Users {
         Ok(!is_changed)
     }
 
+    /// The record of the configured pair, if it is not in force because the configuration has replaced it.
+    async fn find_retired(&self, administrator: &Administrator) -> Result<Option<Bootstrap>, ErrorReply> {
+        let Some(applied) = self.gateway.policy()?.bootstrap.clone() else { return Ok(None) };
+        if applied.retired.is_empty() || !self.is_bootstrap_due(administrator).await? {
+            return Ok(None);
+        }
+        for retired in applied.retired.into_iter().rev() {
+            if self.is_pair_of(administrator, &retired).await? {
+                return Ok(Some(retired));
+            }
+        }
+        Ok(None)
+    }
+
     /// Whether the credentials are new, and may come from the environment of an application. Logs why.
     async fn refuses(&self, administrator: &Administrator) -> Result<bool, ErrorReply> {
         let Administrator { user, password, .. } = administrator;
@@ -265,7 +311,7 @@ impl Users {
 
     async fn remember(&self, pair: &Bootstrap) -> Result<(), ErrorReply> {
         let dir = self.gateway.node.data_dir().clone();
-        let bytes = record::encode(pair)?;
+        let bytes = record::encode(&Bootstrap::new(&pair.user, &pair.password_hash))?;
         let written = host::blocking(move || dir.set_known_administrator(&bytes)).await;
         written.map_err(|_| errors::closed())?.map_err(storage_failure)
     }

@@ -118,7 +118,10 @@ pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Re
     administrator.set_password_hash(password_hash);
     administrator.roles.insert(ADMIN_ROLE.to_owned());
     administrator.disabled = false;
-    let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
+    let bootstrap = match &policy.bootstrap {
+        Some(previous) => previous.replaced_by(user, password_hash),
+        None => Bootstrap::new(user, password_hash),
+    };
     let mut edits = update.edits()?;
     edits.push(Edit { key: BOOTSTRAP_KEY.to_owned(), record: Some(record::encode(&bootstrap)?) });
     if policy.bootstrap.is_none() && policy.users.is_empty() {

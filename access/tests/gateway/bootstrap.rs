@@ -102,3 +102,23 @@ fn access_rules_survive_restarts_and_snapshots() {
         .await;
     });
 }
+
+#[test]
+fn a_retired_password_is_applied_only_by_the_server_that_has_retired_it() {
+    run(async |dir| {
+        let mut server = Server::start(&dir, required(administrator("root", "one"))).await;
+        for password in ["two", "one", "three"] {
+            server = server.restart(required(administrator("root", password))).await;
+            server.login("root", password).await;
+        }
+
+        // Restored data comes without this file.
+        std::fs::remove_file(server.node.data_dir().administrator()).unwrap();
+        let server = server.restart(required(administrator("root", "two"))).await;
+        assert!(server.connect().auth("root", "two").await.is_err());
+        server.login("root", "three").await;
+
+        let server = server.restart(required(administrator("root", "four"))).await;
+        server.login("root", "four").await;
+    });
+}

@@ -75,14 +75,14 @@ fn access(survey: &Survey, plan: &Plan, restored_ms: Option<u64>) -> String {
     }
 }
 
-/// A node that did not belong to the archived cluster cannot tell whether its settings are outdated.
+/// On a node that did not belong to the archived cluster, an unknown password counts as a new one.
 fn administrator(request: &Request) -> Option<String> {
     let archive = request.archive.as_ref()?;
     let is_known = request.access == Some(AccessSource::Nodes) || request.replaces.contains(&archive.cluster);
     (!is_known).then(|| {
         format!(
-            "If the settings of {} have another administrator password than those of the archived cluster \
-             had, it replaces the archived password.",
+            "If the settings of {} have an administrator password that the archived cluster does not \
+             know as a present or retired one, it replaces the archived password.",
             request.source.name
         )
     })

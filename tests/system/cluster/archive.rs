@@ -407,3 +407,37 @@ fn a_node_that_is_restored_from_a_disk_names_the_later_writes_of_the_archive() {
         assert_eq!(status, Some(0), "the new cluster follows the old one, so no id is needed: {said}");
     }
 }
+
+#[test]
+fn a_rebuild_revives_no_password_that_the_settings_had_replaced() {
+    const RETIRED: &str = "sample-old-111";
+    const PRESENT: &str = "sample-new-222";
+    for count in [1, 3] {
+        let place = Place::new();
+        let login = ["--user", "vaylix", "--password", RETIRED, "--auth-failure-limit", "100000"];
+        let flags = [&place.flags()[..], &login].concat();
+        let mut old = Cluster::prepare(1, &flags);
+        for password in [RETIRED, PRESENT] {
+            old.nodes[0].replace_flag("--password", password);
+            old.start_all();
+            until(password, || old.nodes[0].try_login_as("vaylix", password));
+            let mut flush =
+                program(&admin_address(server(&old, 0)), &["archive", "flush", "--user", "vaylix"]);
+            assert_eq!(output(flush.env("VAYLIX_PASSWORD", password)).0, Some(0));
+            old.kill(0);
+        }
+
+        let mut new = Cluster::prepare(count, &[&flags[..], &["--restore-from", &place.location]].concat());
+        // The second start shows that the first has not only delayed the change.
+        for _ in 0..2 {
+            new.start_all();
+            for node in &new.nodes {
+                until("the present password holds", || {
+                    assert!(node.try_login_as("vaylix", RETIRED).is_none(), "the retired password works");
+                    node.try_login_as("vaylix", PRESENT)
+                });
+            }
+            (0..count).for_each(|node| new.kill(node));
+        }
+    }
+}
