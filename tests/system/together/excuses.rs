@@ -207,14 +207,15 @@ pub(crate) fn calls() -> impl Iterator<Item = &'static str> {
     rows.map(|row| row.split('"').nth(3).expect("a row has a path in JSON"))
 }
 
+/// The operations of the control plane outside its table, which are constants with a path.
+pub(crate) fn other_methods() -> impl Iterator<Item = &'static str> {
+    CONTROL_PLANE_TABLE.lines().filter_map(|line| line.split_once(": &str = \"/v1/")?.0.rsplit(' ').next())
+}
+
 #[test]
 fn every_method_is_drawn_or_excused() {
     let rows = methods();
-    // The operations outside the table are constants with a path.
-    let others = CONTROL_PLANE_TABLE
-        .lines()
-        .filter_map(|line| line.split_once(": &str = \"/v1/")?.0.rsplit(' ').next());
-    let offered = rows.iter().map(|(.., name)| *name).chain(others).collect();
+    let offered = rows.iter().map(|(.., name)| *name).chain(other_methods()).collect();
 
     let mut names = opened(&[(Kind::HttpWatch, "WATCH")]);
     for step in drawn(Form::Method) {

@@ -14,6 +14,7 @@ mod readers;
 mod requests;
 mod rival;
 mod shares;
+mod stopped;
 mod unread;
 
 use std::sync::Barrier;

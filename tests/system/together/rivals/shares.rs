@@ -2,17 +2,16 @@
 //! So do the other connections of `shop`, if it holds unread responses.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
-use vaylix_proto::{Command, Reply};
+use vaylix_proto::Command;
 use vaylix_testkit::http::exchange_json;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{http, wait};
 
 use super::bystander::Bystander;
+use super::create_team;
 use super::rival::log_in;
 use super::unread::Unread;
-use super::{create_team, operate};
 use crate::clients::{Client, Credential, with_base64};
 use crate::nodes::{Addresses, Nodes};
 
@@ -57,29 +56,6 @@ fn a_user_with_all_sessions_keeps_out_neither_another_user_nor_an_administrator(
         sessions.iter_mut().map(is_open).collect::<Vec<_>>(),
         [true, true, true, true, true, true, false, false]
     );
-    Ok(())
-}
-
-#[test]
-fn unread_answers_of_many_sessions_take_only_the_room_of_their_user() -> Result<()> {
-    const SESSIONS: u64 = 100;
-    let mut shared = Shared::start(&["--memory-limit-bytes", "512MiB"])?;
-    let before = shared.nodes.servers()[0].resident_bytes()?;
-    let read = Command::MGet { keys: vec!["shop/value".into(); 32] };
-    let mut sessions = (0..SESSIONS).map(|_| shared.session()).collect::<Result<Vec<_>>>()?;
-    for session in &mut sessions {
-        session.send(&read)?;
-        session.flush()?;
-    }
-    // No session waits for another, and none is closed in favour of another.
-    let values = Reply::Strings(vec![Some(vec![b'v'; VALUE_BYTES].into()); 32]);
-    for session in sessions.iter_mut().rev().step_by(11) {
-        ensure!(session.receive(&read)?? == values);
-    }
-    shared.pay.work()?;
-    let peak = shared.nodes.servers()[0].peak_resident_bytes()?;
-    // The answers have 800 MB, and the room has 64 MiB.
-    ensure!(peak < before + 200 * MIB, "{} MiB, and {} before", peak / MIB, before / MIB);
     Ok(())
 }
 
@@ -130,22 +106,4 @@ fn many_unread_answers_of_middle_size_take_only_the_room_of_their_user() -> Resu
     // The answers have 160 MB.
     ensure!(peak < before + 120 * MIB, "{} MiB, and {} before", peak / MIB, before / MIB);
     Ok(())
-}
-
-#[test]
-fn unread_results_of_flags_leave_a_permit_to_each_connection() -> Result<()> {
-    const PATH: &str = "/ofrep/v1/evaluate/flags";
-    let mut shared = Shared::start(&[])?;
-    let mut admin = Client::connect(&shared.nodes, 0)?;
-    operate(&mut admin, r#"POST /v1/prefixes {"prefix":"shop/flags/","flags":"shop"}"#)?;
-    let flag =
-        json!({ "state": "ENABLED", "variants": { "long": "v".repeat(10_000) }, "defaultVariant": "long" });
-    for number in 0..8 {
-        admin.command(set_command(&format!("shop/flags/f{number}"), flag.to_string()))?;
-    }
-    let bearer = format!("Bearer {}", shared.shop.secret);
-    let mut unread = Unread::open(shared.addresses.flags, &bearer, 0)?;
-    unread.take_share(&format!("POST {PATH}"), "{}", 96)?;
-    assert_eq!(exchange_json(shared.addresses.flags, "POST", PATH, Some(&bearer), "{}")?.0, 200);
-    shared.pay.work().map(drop)
 }

@@ -21,7 +21,7 @@ const BATCH_LEN_MAX: usize = 32;
 
 pub(super) struct Unread {
     connection: TcpStream,
-    authorization: String,
+    headers: Vec<(&'static str, String)>,
     window_bytes: u16,
     next_stream: u32,
 }
@@ -34,12 +34,24 @@ impl Unread {
         connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         let [high, low] = window_bytes.to_be_bytes();
         connection.write_all(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, high, low]))?;
-        Ok(Self { connection, authorization: authorization.to_owned(), window_bytes, next_stream: 1 })
+        let headers = vec![("authorization", authorization.to_owned())];
+        Ok(Self { connection, headers, window_bytes, next_stream: 1 })
+    }
+
+    /// Adds a header to all requests.
+    pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
     }
 
     /// Sends the request `VERB PATH`, and returns whether it succeeds. Then the response has filled its window.
     pub(super) fn send(&mut self, request: &str, body: &str) -> Result<bool> {
-        self.write_request(request, body)?;
+        self.write_request(request, body.as_bytes())?;
+        self.await_response()
+    }
+
+    /// Returns whether the request succeeds. Then the response has filled its window.
+    pub(super) fn await_response(&mut self) -> Result<bool> {
         if self.receive(HEADERS)?[0] != STATUS_OK {
             return Ok(false);
         }
@@ -47,23 +59,17 @@ impl Unread {
         Ok(true)
     }
 
-    fn write_request(&mut self, request: &str, body: &str) -> Result<()> {
+    pub(super) fn write_request(&mut self, request: &str, body: &[u8]) -> Result<()> {
         let (verb, path) = request.split_once(' ').expect("a verb and a path");
-        let fields = [
-            (":method", verb),
-            (":scheme", "http"),
-            (":path", path),
-            (":authority", "a"),
-            ("authorization", &self.authorization),
-        ];
-        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        let fields = [(":method", verb), (":scheme", "http"), (":path", path), (":authority", "a")];
+        let headers = self.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let fields = fields.into_iter().chain(headers).filter(|(_, value)| !value.is_empty());
         let head: Vec<_> =
             fields.flat_map(|(name, value)| [vec![0], literal(name), literal(value)].concat()).collect();
         let stream = self.next_stream;
         self.next_stream += 2;
-        self.connection.write_all(
-            &[frame(HEADERS, 4, stream, &head), frame(DATA, 1, stream, body.as_bytes())].concat(),
-        )?;
+        self.connection
+            .write_all(&[frame(HEADERS, 4, stream, &head), frame(DATA, 1, stream, body)].concat())?;
         Ok(())
     }
 
@@ -89,7 +95,7 @@ impl Unread {
         loop {
             // The last ones go singly, so that requests in flight cannot cause the refusal.
             let batch_len = count_min.saturating_sub(count).clamp(1, BATCH_LEN_MAX);
-            (0..batch_len).try_for_each(|_| self.write_request(request, body))?;
+            (0..batch_len).try_for_each(|_| self.write_request(request, body.as_bytes()))?;
             let heads = (0..batch_len).map(|_| self.receive(HEADERS)).collect::<Result<Vec<_>>>()?;
             let accepted = heads.iter().filter(|head| head[0] == STATUS_OK).count();
             count += accepted;
