@@ -61,6 +61,10 @@ pub(crate) fn unleased_values(keys: &Keys) -> BTreeMap<String, String> {
     unleased.map(|(key, entry)| (key.clone(), entry.value.clone())).collect()
 }
 
+fn is_paused_flag(key: &str, entry: &Entry) -> bool {
+    key.starts_with("flags/") && entry.value.contains(r#""targeting":{"if":[true,"#)
+}
+
 /// A step that has been taken.
 pub(crate) struct Transition<'a> {
     pub(crate) step: &'a Step,
@@ -306,6 +310,13 @@ impl<'a> Transition<'a> {
 
         let mut expected = backup.clone();
         expected.retain(|key, _| self.after.keys.get(key).is_none_or(|entry| entry.lease == 0));
+        // Paused flags stay, and the shared rules that they use may join those of the backup.
+        for (key, old) in self.before.keys.iter().filter(|(key, old)| is_paused_flag(key, old)) {
+            expected.insert(key.clone(), old.value.clone());
+            if let Some(rules) = self.after.keys.get(RULES_KEY).filter(|_| old.value.contains("$ref")) {
+                expected.insert(RULES_KEY.to_owned(), rules.value.clone());
+            }
+        }
         findings.compare("recovery/restore-differs", &expected, &unleased_values(&self.after.keys));
     }
 }
