@@ -277,10 +277,6 @@ def three_packages_become_a_cluster(hosts: list[Host]) -> None:
         text = file.read_text()
         for line in documented("settings").replace('"n1"', f'"{host.node}"').splitlines():
             text, count = re.subn(rf"^(# )?{line.split()[0]} = .*$", lambda _, line=line: line, text, flags=re.M)  # type: ignore[misc]
-            # The packaged file has no line for this setting: changing that file makes dpkg prompt on upgrades.
-            if line.startswith("cluster-bootstrap-file"):
-                text += f"{line}\n"
-                count += 1
             require(count == 1, f"the settings file has {count} lines for {line}")
         file.write_text(text)
         if host is first:
