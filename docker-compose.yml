@@ -14,6 +14,8 @@
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: n1@n1:9173,n2@n2:9173,n3@n3:9173
   VAYLIX_CLUSTER_SECRET_FILE: /run/vaylix/cluster-secret
+  # The `secrets` service creates this file once, and the nodes delete it. Nodes that lose their volumes bootstrap no second cluster.
+  VAYLIX_CLUSTER_BOOTSTRAP_FILE: /mnt/bootstrap/new-cluster
   VAYLIX_CLUSTER_REJOIN_AFTER_DAMAGE: "true"
   VAYLIX_METRICS_BIND: 0.0.0.0:9176
   # Lets HAProxy and Prometheus use the metrics port whether or not the nodes use TLS.
@@ -103,6 +105,7 @@ services:
     volumes:
       - n1:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - bootstrap:/mnt/bootstrap
       - archive:/mnt/archive
 
   n2:
@@ -118,6 +121,7 @@ services:
     volumes:
       - n2:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - bootstrap:/mnt/bootstrap
       - archive:/mnt/archive
 
   n3:
@@ -133,6 +137,7 @@ services:
     volumes:
       - n3:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - bootstrap:/mnt/bootstrap
       - archive:/mnt/archive
 
   # A fourth node for the tour. It waits until you add it as a member.
@@ -148,6 +153,7 @@ services:
     volumes:
       - n4:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - bootstrap:/mnt/bootstrap
       - archive:/mnt/archive
 
   # Enables history for the keys under config/, masks the passwords among them, then exits.
@@ -166,7 +172,7 @@ services:
       - /var/lib/vaylix
     command: ["vaylixctl", "prefix", "set", "config/", "--secret", "*password"]
 
-  # Generates the cluster secret, and saves the password.
+  # Generates the cluster secret, saves the password, and creates the bootstrap file.
   secrets:
     <<: *provision
     container_name: vaylix-secrets
@@ -179,9 +185,13 @@ services:
         RUNTIME_IMAGE: ${VAYLIX_RUNTIME_IMAGE:-}
     environment:
       VAYLIX_DATA_DIR: /run/vaylix
-      VAYLIX_BACKUP_DIR: /run/vaylix
+      # Makes the server's user the owner of the bootstrap volume too.
+      VAYLIX_BACKUP_DIR: /mnt/bootstrap
       VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:-}
-    command: ["vaylix", "provision", "--dir", "/run/vaylix", "--save-password"]
+    volumes:
+      - shared:/run/vaylix
+      - bootstrap:/mnt/bootstrap
+    command: ["vaylix", "provision", "--dir", "/run/vaylix", "--save-password", "--bootstrap-file", "/mnt/bootstrap/new-cluster"]
 
   # Generates certificates and settings files. TLS stays off unless VAYLIX_TLS is `auto` or existing settings enable it.
   settings:
@@ -253,4 +263,5 @@ volumes:
   n3:
   n4:
   shared:
+  bootstrap:
   archive:

@@ -93,13 +93,14 @@ def the_settings_file_is_valid_also_with_all_settings_uncommented(binary: pathli
             clean = {name: value for name, value in os.environ.items() if not name.startswith("VAYLIX_")}
             done = run(binary, "--config", file, "--print-config", env=clean)
             require(done.returncode == 0, f"the settings file: {done.stderr}")
-            for name in re.findall(r"^([a-z-]+) = ", content, re.M):
+            for name in re.findall(r"^([a-z-]+) = ", content.replace("cluster-bootstrap-file", "cluster-founding-file"), re.M):
                 require(re.search(rf"^{name} = .*{re.escape(str(file))}", done.stdout, re.M), f"{name} is not in force:\n{done.stdout}")
 
 
 def variables_of(binary: pathlib.Path) -> set[str]:
     """The variables that the server knows."""
-    return set(re.findall(r"\[env: (VAYLIX_[A-Z0-9_]+)", run(binary, "--help").stdout))
+    aliases = {"VAYLIX_CLUSTER_BOOTSTRAP_FILE"}
+    return set(re.findall(r"\[env: (VAYLIX_[A-Z0-9_]+)", run(binary, "--help").stdout)) | aliases
 
 
 def documents(path: pathlib.Path) -> list[Any]:
@@ -204,7 +205,7 @@ def the_tour_on_processes_has_the_settings_of_the_compose_file(_binary: pathlib.
         wanted = of_image | {name: re.sub(r"\$\{\w+:-(\w*)\}", r"\1", value) for name, value in services[node]["environment"].items()}
         found = {name: value for name, value in stand_in.environment(node).items() if name.startswith("VAYLIX") or name in wanted}
         for name in ("VAYLIX_DATA_DIR", "VAYLIX_CLUSTER_SECRET_FILE", "VAYLIX_PASSWORD_FILE", "VAYLIX_CONFIG", "SSL_CERT_FILE",
-                     "XDG_CONFIG_HOME"):
+                     "XDG_CONFIG_HOME", "VAYLIX_CLUSTER_BOOTSTRAP_FILE"):
             found[name] = wanted[name] if found[name].startswith("/state") else found[name]
         require(found == wanted, f"{node}: {sorted(found.items() ^ wanted.items())}")
     provision = {name: services[name]["command"] for name in ("settings", "tls")}
@@ -212,6 +213,39 @@ def the_tour_on_processes_has_the_settings_of_the_compose_file(_binary: pathlib.
     require([word for word in by_default if word != "plain"] == [word for word in provision["tls"] if word != "tls"],
             "TLS differs in more than in TLS")
     require(all(node in provision["tls"] for node in stand_in.NODES), "a node has no certificate")
+
+
+def every_deployment_has_a_bootstrap_file(_binary: pathlib.Path) -> None:
+    variable = "VAYLIX_CLUSTER_BOOTSTRAP_FILE"
+    for overlay, found in manifests():
+        require(variable in settings_of(found), f"{overlay}: empty pods would bootstrap a second cluster")
+
+    services, = (document["services"] for document in documents(ROOT / "docker-compose.yml"))
+    file = services["secrets"]["command"][-1]
+    volume = f"bootstrap:{pathlib.PurePath(file).parent}"
+    require(volume in services["secrets"]["volumes"], "the bootstrap file is not written to its volume")
+    for node in ("n1", "n2", "n3", "n4"):
+        require(services[node]["environment"].get(variable) == file, f"{node} does not look for {file}")
+        require(volume in services[node]["volumes"], f"{node} cannot delete {file}")
+
+
+def the_setup_pod_follows_a_prefix_and_a_suffix(_binary: pathlib.Path) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name).resolve()
+        cluster = os.path.relpath(DEPLOY / "kubernetes/cluster", folder)
+        (folder / "kustomization.yaml").write_text(yaml.safe_dump({"resources": [cluster], "namePrefix": "a-", "nameSuffix": "-b"}))
+        found = rendered(folder)
+
+    servers = "a-vaylix-b"
+    record = "a-vaylix-bootstrapped-b"
+    setup, = of_kind(found, "Pod")["a-vaylix-setup-b"]["spec"]["containers"]
+    require(setup["args"] == ["kubernetes-setup", servers, "--record", record], f"the setup pod runs {setup['args']}")
+    rules = of_kind(found, "Role")["a-vaylix-setup-b"]["rules"]
+    require([rule["resourceNames"] for rule in rules] == [[servers], [record]], f"the setup pod may use {rules}")
+    pod = of_kind(found, "StatefulSet")[servers]["spec"]["template"]["spec"]
+    require(setup["image"] == pod["containers"][0]["image"], "the setup pod has another image")
+    sources, = (volume["projected"]["sources"] for volume in pod["volumes"] if volume["name"] == "bootstrap")
+    require([source["configMap"]["name"] for source in sources] == ["a-vaylix-founding-b", record], f"the servers mount {sources}")
 
 
 def of_kind(found: list[Any], kind: str) -> dict[str, Any]:
@@ -419,6 +453,7 @@ def main() -> None:
               the_label_follows_the_leader, the_token_goes_to_the_api_of_kubernetes_alone]
     if shutil.which("kubectl"):
         checks += [the_manifests_match_the_schemas_of_kubernetes, the_manifests_match_the_server_and_each_other,
+                   every_deployment_has_a_bootstrap_file, the_setup_pod_follows_a_prefix_and_a_suffix,
                    no_component_removes_what_another_adds, the_documented_certificate_is_valid_for_every_node,
                    the_label_may_be_written_for_every_node]
     else:

@@ -20,7 +20,7 @@ class StatefulSet:
         found = {}
         for pod in get("pods").get("items", []):
             owner, _, number = pod["metadata"]["name"].rpartition("-")
-            if owner == self.name and "deletionTimestamp" not in pod["metadata"]:
+            if owner == self.name and number.isdigit() and "deletionTimestamp" not in pod["metadata"]:
                 found[int(number)] = pod
         return found
 
@@ -39,6 +39,10 @@ class StatefulSet:
         numbers = range(get(f"statefulset {self.name}")["spec"]["replicas"])
         self.wait_for_ready(*numbers)
         self.wait_for_voters(*numbers)
+
+    def wait_for_end_of_bootstrap(self) -> None:
+        record = f"configmap {self.name}-bootstrapped"
+        eventually("the bootstrap file is disabled", lambda: get(record).get("data"))
 
     def wait_for_voters(self, *numbers: int, pod: int = 0) -> None:
         names = {f"{self.name}-{number}" for number in numbers}

@@ -5,6 +5,9 @@ resources:
   - services.yaml
   - statefulset.yaml
   - disruption.yaml
+  - setup.yaml
+configurations:
+  - references.yaml
 images:
   - name: vaylix
     newName: registry.example.com/vaylix

@@ -71,6 +71,8 @@ spec:
               value: $(VAYLIX_NODE_ID).vaylix-nodes.$(POD_NAMESPACE).svc:9173
             - name: VAYLIX_CLUSTER_SECRET_FILE
               value: /run/vaylix/cluster-secret
+            - name: VAYLIX_CLUSTER_BOOTSTRAP_FILE
+              value: /run/vaylix-founding/new-cluster
             - name: VAYLIX_USER
               valueFrom:
                 secretKeyRef: { name: vaylix, key: user }
@@ -116,7 +118,14 @@ spec:
             - { name: data, mountPath: /var/lib/vaylix }
             - { name: tmp, mountPath: /tmp }
             - { name: secret, mountPath: /run/vaylix, readOnly: true }
+            - { name: bootstrap, mountPath: /run/vaylix-founding, readOnly: true }
       volumes:
+        # See setup.yaml.
+        - name: bootstrap
+          projected:
+            sources:
+              - configMap: { name: vaylix-founding, optional: true }
+              - configMap: { name: vaylix-bootstrapped }
         # `vaylixctl backup save -` checks the backup in a temporary file.
         - name: tmp
           emptyDir: {}

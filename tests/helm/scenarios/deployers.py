@@ -8,8 +8,9 @@ from commands import shell
 from kubectl import get, secret
 from release import CURRENT_CHART, Release
 
-# The kinds that a plain install creates.
+# The kinds that an install creates, without and with the setup Job.
 KINDS = "secrets,configmaps,services,statefulsets,poddisruptionbudgets,networkpolicies"
+SETUP_KINDS = "jobs,serviceaccounts,roles,rolebindings"
 
 
 def main() -> None:
@@ -21,10 +22,17 @@ def main() -> None:
 def a_plain_install_needs_only_its_own_kinds() -> None:
     shell(f"kubectl create role deployer --verb='*' --resource={KINDS}")
     shell("kubectl create rolebinding deployer --role=deployer --user=deployer")
-    release = Release("plain", nodeSelector={"machine": "none"})
+    install_and_upgrade(Release("plain", nodeSelector={"machine": "none"}, setupJob=False))
+
+    shell(f"kubectl create role setup --verb='*' --resource={SETUP_KINDS}")
+    shell("kubectl create rolebinding setup --role=setup --user=deployer")
+    install_and_upgrade(Release("usual", nodeSelector={"machine": "none"}))
+
+
+def install_and_upgrade(release: Release) -> None:
     for _ in "install", "upgrade":
         release.try_upgrade("--kube-as-user=deployer").succeeded()
-    assert "cluster-secret" in secret("plain")
+    assert "cluster-secret" in secret(release.name)
 
 
 def the_setup_job_replaces_the_hooks() -> None:

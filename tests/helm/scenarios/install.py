@@ -18,7 +18,6 @@ def main() -> None:
     release = Release(resources={})
     with section("Helm") as take:
         shell(take("helm install"))
-        shell(take("delete configmap"))
         retry(take("status"), "3 (majority 2")
         create = take("app create shop")
         # An attempt whose outcome is unknown may have taken the name.

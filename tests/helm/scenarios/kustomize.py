@@ -3,7 +3,7 @@
 import kustomization
 from checks import check_features, check_flags_without_quorum, check_tools, check_wrapped_keyring
 from commands import shell
-from kubectl import S3_CREDENTIALS, create_secret, create_shared_claim, secret
+from kubectl import S3_CREDENTIALS, create_secret, create_shared_claim, get, secret
 from manual import command
 from node.images import PAUSE_IMAGE
 from statefulset import StatefulSet
@@ -30,8 +30,20 @@ def main() -> None:
     shell(command("Kustomize", "apply"))
     cluster = StatefulSet("a-vaylix")
     cluster.wait_for_rollout()
+    cluster.wait_for_end_of_bootstrap()
+    another_image_can_be_applied()
     check_tools(cluster)
     check_flags_without_quorum(cluster, check_features(cluster, secret("vaylix")))
     shell("kubectl delete statefulset a-vaylix")
     cluster.wait_until_stopped()
     check_wrapped_keyring(cluster.volume(0))
+
+
+def another_image_can_be_applied() -> None:
+    """The setup pod has finished, and its record outlasts each apply."""
+    shell("kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/a-vaylix-setup --timeout=5m")
+    apply = command("Kustomize", "apply")
+    shell(apply)
+    assert get("configmap a-vaylix-bootstrapped").get("data"), "the apply has erased the record"
+    kustomization.replace("newTag: .*", "newTag: next")
+    shell(f"{apply} --dry-run=server")

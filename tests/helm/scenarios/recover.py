@@ -22,7 +22,7 @@ def main() -> None:
     create_secret("vaylix-kek", kek=secrets.token_hex(32) + "\n")
     release = Release(kek={"secret": "vaylix-kek"})
     release.upgrade()
-    shell("kubectl delete configmap vaylix-founding")
+    release.wait_for_end_of_bootstrap()
     holder = LockHolder(create_url(release), partial(release.exec, pod=SURVIVOR))
 
     with holder.across_quorum_loss():

@@ -1,4 +1,4 @@
-//! `kubernetes-setup`: the Job of the Helm chart. It decides what a render without access to the cluster cannot.
+//! `kubernetes-setup`: the Job of the Helm chart, and the setup pod of Kustomize. It decides what manifests cannot.
 //!
 //! It adds missing keys to the Secret of the release. Once a pod is ready, it adds a key to the ConfigMap
 //! `RELEASE-bootstrapped`, and exits. The chart renders that ConfigMap empty, so a sync keeps the key. The pods mount it
@@ -31,6 +31,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Setup {
     /// The name of the release, its StatefulSet and its Secret.
     release: String,
+    /// The ConfigMap that records the end of the bootstrap, if its name is not RELEASE-bootstrapped.
+    #[arg(long)]
+    record: Option<String>,
     /// The administrator's name in a new Secret. Without this option, the Secret is not accessed.
     #[arg(long, requires = "cluster_secret_keys")]
     user: Option<String>,
@@ -87,7 +90,7 @@ impl Setup {
 
     /// Whether a pod is ready, or has ever been seen ready.
     async fn record_bootstrap(&self) -> Result<bool, api::Error> {
-        let name = format!("{}-bootstrapped", self.release);
+        let name = self.record.clone().unwrap_or_else(|| format!("{}-bootstrapped", self.release));
         let record = Object { group: "api/v1", resource: "configmaps", name: &name };
         if !record.get().await?["data"][BOOTSTRAPPED_KEY].is_null() {
             return Ok(true);
