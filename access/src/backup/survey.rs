@@ -10,7 +10,7 @@ use vaylix_engine::dump::is_live;
 use vaylix_engine::dump::prefixes::Quota;
 use vaylix_engine::key::Key;
 use vaylix_engine::op::RestoreEntry;
-use vaylix_engine::state::StateView;
+use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::Backups;
@@ -84,8 +84,8 @@ struct Tally<'a> {
 impl<'a> Tally<'a> {
     fn new(root: &'a StateView, now_ms: u64, mode: RestoreMode) -> Self {
         let paused = pauses::paused_keys(root, now_ms);
-        let replaced =
-            root.iter().filter(|entry| entry.is_live(now_ms) && !paused.contains(entry.key_bytes()));
+        let live = root.iter().filter(|entry| entry.is_live(now_ms));
+        let replaced = live.filter(|entry| !is_kept_lock(root, entry) && !paused.contains(entry.key_bytes()));
         let count_present = || replaced.count() as u64;
         let deleted_key_count = (mode == RestoreMode::CheckAndCount).then(count_present);
         Self { root, now_ms, live_count: 0, deleted_key_count, paused }
@@ -104,7 +104,8 @@ impl<'a> Tally<'a> {
         if let Some(count @ 1..) = &mut self.deleted_key_count
             && !self.paused.contains(&entry.key)
         {
-            *count -= u64::from(self.root.get(&entry.key, self.now_ms).is_some());
+            let present = self.root.get(&entry.key, self.now_ms);
+            *count -= u64::from(present.is_some_and(|present| !is_kept_lock(self.root, present)));
         }
     }
 
@@ -112,6 +113,10 @@ impl<'a> Tally<'a> {
         let Self { live_count, deleted_key_count, .. } = self;
         Forecast { live_count, deleted_key_count }
     }
+}
+
+fn is_kept_lock(root: &StateView, entry: &Entry) -> bool {
+    entry.lease().is_some() && root.restore_keeps_locks()
 }
 
 #[cfg(test)]
