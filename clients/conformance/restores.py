@@ -108,7 +108,17 @@ class Contest:
         return self._client.start_job(f"locks/{self._name}", f"{self._name}-{role}")
 
     def add_waiter(self) -> None:
+        if self._client.name == "etcdctl":
+            # A restore cancels all etcd watches, and `etcdctl lock` then stops waiting.
+            early = self._waiters.pop()
+            wait_for("etcdctl stops waiting", lambda: early.has_lost() or early.has_begun())
+            if early.has_begun():
+                self._waiters.append(early)
         self._waiters.append(self._start("late"))
+
+    def waiting_count(self) -> int:
+        """The jobs that should be in the queue."""
+        return sum(not waiter.has_begun() for waiter in self._waiters)
 
     def problem(self) -> str:
         if any(waiter.has_begun() for waiter in self._waiters):
@@ -120,8 +130,7 @@ class Contest:
     def pass_on(self) -> None:
         """Lets the holder finish, and the waiters follow in their order."""
         self._holder.finish()
-        # A restore cancels all etcd watches, and `etcdctl lock` then stops waiting.
-        for waiter in self._waiters[1:] if self._client.name == "etcdctl" else self._waiters:
+        for waiter in self._waiters:
             wait_for(f"the next waiter gets {self._name}", waiter.has_begun)
             waiter.finish()
 
@@ -131,8 +140,10 @@ def beside_server(program: str) -> str:
 
 
 def vaylixctl(cluster: Cluster, line: str) -> None:
+    leader = cluster.leader()
+    endpoint = f"{leader.host}:{leader.options['admin_port']}"
     variables = environment(VAYLIX_USER=USER, VAYLIX_PASSWORD=PASSWORD)
-    run([beside_server("vaylixctl"), "--endpoint", cluster.leader().http, *line.split()], env=variables)
+    run([beside_server("vaylixctl"), "--endpoint", endpoint, *line.split()], env=variables)
 
 
 def restore(cluster: Cluster, how: str) -> None:
@@ -169,24 +180,36 @@ def start_clients(cluster: Cluster, adapters: list[str], stack: contextlib.ExitS
     return clients
 
 
+def await_queues(cluster: Cluster, contests: list[Contest]) -> None:
+    """Waits until every waiter is in a queue, or has its lock."""
+
+    def are_complete() -> bool:
+        expected = sum(contest.waiting_count() for contest in contests)
+        return metric(cluster.leader(), "server_lock_waiter_active") == expected
+
+    wait_for("all waiters are queued", are_complete)
+
+
 def check_restores(count: int, adapters: list[str]) -> bool:
     """Returns whether each lock has stayed with its holder. The leader is killed after every second restore."""
     with contextlib.ExitStack() as stack:
         cluster = Cluster(3)
         for node in cluster.nodes:
-            node.options.update(etcd_port=free_port())
+            del node.options["disable_admin"]
+            node.options.update(admin_bind=node.host, admin_port=free_port(), etcd_port=free_port())
         stack.enter_context(cluster)
         clients = start_clients(cluster, adapters, stack)
 
         for number, how in enumerate(itertools.islice(itertools.cycle(RESTORES), count), 1):
             contests = [Contest(client, f"{client.name}-{number}") for client in clients]
-            wait_for("all wait", lambda: metric(cluster.leader(), "server_lock_waiter_active") == len(clients))
+            await_queues(cluster, contests)
             restore(cluster, how)
             if number % 2 == 0:
                 cluster.leader().end()
                 cluster.start()
             for contest in contests:
                 contest.add_waiter()
+            await_queues(cluster, contests)
             time.sleep(RENEWAL_SECONDS)
 
             problems = [problem for contest in contests if (problem := contest.problem())]

@@ -9,7 +9,7 @@ use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set};
 use vaylix_testkit::{Server, binary, ctl, scratch};
 
 use crate::archive::Place;
-use crate::support::{Cluster, FAST_ELECTIONS, until};
+use crate::support::{Cluster, until};
 
 /// The TTL of a lease that does not end during a test.
 const LONG_TTL_MS: u64 = 600_000;
@@ -50,7 +50,7 @@ fn moment() -> String {
 
 #[test]
 fn a_holder_and_its_waiter_outlast_a_restore_and_the_loss_of_the_leader() {
-    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     let server = cluster.server(leader).unwrap();
     ctl::run(server, "backup create b").ok();
