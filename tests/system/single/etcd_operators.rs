@@ -278,7 +278,7 @@ async fn the_import_brings_leases_in_the_same_step_or_nothing() {
     target.ctl("backup create all.json").ok();
     target.ctl("--yes backup restore all.json").ok();
     let keys = listed_by_creation(&mut target.admin().await).await;
-    assert_eq!(Vec::from_iter(keys.iter().map(|key| &key.key)), ["plain/k", "plain/z"]);
+    assert_eq!(Vec::from_iter(keys.iter().map(|key| &key.key)), ["job/9", "job/5", "plain/k", "plain/z"]);
 }
 
 /// Lists one key at a time, with the last creation revision as the cursor, as Dapr does.
