@@ -236,7 +236,8 @@ fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, E
                 Outcome::Refused | Outcome::ConditionFailed => status = ExitCode::FAILURE,
                 Outcome::Exit => {
                     let is_cut_short = session.report_unfinished_transaction()?;
-                    leave(session.log)?;
+                    // The status of a script is that of its lines.
+                    _ = leave(session.log)?;
                     return Ok(if is_cut_short { ExitCode::FAILURE } else { status });
                 }
             }
