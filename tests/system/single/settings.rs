@@ -272,9 +272,15 @@ fn the_longest_durations_mean_never() {
     ];
     let longest = u64::MAX.to_string();
     let flags: Vec<_> = options.into_iter().flat_map(|option| [option, &longest]).collect();
-    let server = Server::start(&flags).unwrap();
+    let mut server = Server::start(&flags).unwrap();
 
     let mut connection = Connection::login(server.address()).unwrap();
     assert_eq!(connection.call(&set_command("k", "v")).unwrap(), Ok(Reply::Ok));
     assert_eq!(connection.call(&Request::Save).unwrap(), Ok(Reply::Ok));
+
+    // A task that panics does not stop the server.
+    assert!(server.stop("TERM").unwrap().success());
+    let mut log = server.startup_log().to_vec();
+    log.extend(std::iter::from_fn(|| server.next_line().unwrap()));
+    assert!(!log.iter().any(|line| line.contains("panicked")), "{log:#?}");
 }
