@@ -78,7 +78,7 @@ fn an_accidental_second_cluster_stops_and_its_node_can_save_its_writes_and_rejoi
     until("a write", || wire::set(addresses[0], "k", b"second").ok());
 
     let _followers = start_followers(parent.path(), &addresses);
-    let message = second.wait_for_log(STOPPED).unwrap();
+    let message = until(STOPPED, || second.take_log().into_iter().find(|line| line.contains(STOPPED)));
     assert_eq!(second.wait().unwrap().code(), Some(3));
     outcome(server::command(&unmounted, &options(&addresses, 0)).unwrap()).fails(3, &[STOPPED]);
 
