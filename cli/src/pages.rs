@@ -45,3 +45,54 @@ pub(crate) fn whole_answer(
     }
     Ok(answer)
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use vaylix_proto::{Code, ErrorReply};
+
+    use super::*;
+
+    /// The reply to `range *`. The server has one of the keys `a`, `b` and `c` in each page, but refuses the page of
+    /// the key `refused`.
+    fn range(output: RangeOutput, limit: u32, refused: &str) -> Result<Reply, ErrorReply> {
+        let send = |command: &Command| {
+            let Command::Range { after, .. } = command else { panic!("{command:?}") };
+            let is_next = |key: &&str| after.as_deref().is_none_or(|after| after < *key);
+            let key = ["a", "b", "c"].into_iter().find(is_next).expect("the last page has no continuation");
+            let reply = if key == refused {
+                Err(ErrorReply::new(Code::PermissionDenied, "permission denied"))
+            } else {
+                Ok(page(output, (key != "c").then_some(key), &[key]))
+            };
+            Ok(Answer::Received { reply, is_queued: false })
+        };
+        let command = Command::Range { pattern: "*".into(), output, after: None, limit };
+        let Ok(Answer::Received { reply, .. }) = whole_answer(&command, send) else { panic!("no answer") };
+        reply
+    }
+
+    fn page(output: RangeOutput, after: Option<&'static str>, keys: &[&'static str]) -> Reply {
+        let mut slots = vec![Some("7"), after];
+        for key in keys {
+            slots.push(Some(*key));
+            if output == RangeOutput::Entries {
+                slots.extend([Some("v"), Some("1"), Some("2"), Some("3"), None]);
+            }
+        }
+        Reply::Strings(slots.into_iter().map(|slot| slot.map(Bytes::from)).collect())
+    }
+
+    #[test]
+    fn short_pages_are_joined_up_to_the_limit() {
+        for output in [RangeOutput::Keys, RangeOutput::Entries] {
+            assert_eq!(range(output, 0, ""), Ok(page(output, None, &["a", "b", "c"])));
+            assert_eq!(range(output, 2, ""), Ok(page(output, Some("b"), &["a", "b"])));
+        }
+    }
+
+    #[test]
+    fn the_failure_of_a_later_page_is_the_answer() {
+        assert_eq!(range(RangeOutput::Keys, 0, "c").unwrap_err().known_code(), Some(Code::PermissionDenied));
+    }
+}

@@ -8,6 +8,5 @@ mod cluster;
 mod configuration;
 mod mock_server;
 mod output;
-mod pages;
 mod process;
 mod startup;
