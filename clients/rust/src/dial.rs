@@ -126,6 +126,22 @@ impl Servers {
         link
     }
 
+    /// Asks each server for its cluster in the background, without a login, so that the members notice a recovery.
+    pub(crate) fn look_around(self: &Arc<Self>) {
+        for server in self.members.in_order() {
+            let servers = Arc::clone(self);
+            tokio::spawn(async move {
+                let hello = timeout(SILENCE_MAX, Arc::clone(&servers).hello(server.clone(), false)).await;
+                if let Ok(Ok(connection)) = hello
+                    && connection.cluster_id() != NO_CLUSTER
+                    && let Err(refusal) = servers.members.admit(&server, connection.cluster_id())
+                {
+                    tracing::debug!(%refusal, "a server is of no use");
+                }
+            });
+        }
+    }
+
     /// Retries a refused login until a server accepts it, or the client gets other credentials.
     pub(crate) async fn await_login(self: &Arc<Self>) {
         let retries = async {

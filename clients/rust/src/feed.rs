@@ -23,7 +23,7 @@ use vaylix_proto::{Code, Command, ErrorReply};
 use crate::alarm::Alarm;
 use crate::dial::{Dial, Link, Servers, Setback};
 use crate::error::{Error, ErrorKind};
-use crate::members::Failure;
+use crate::members::{Failure, STRANDED_AFTER};
 use crate::protocol::cluster::RetryBackoff;
 use crate::protocol::{Answer, IN_FLIGHT_MAX, Message};
 
@@ -234,21 +234,23 @@ impl Task {
     /// Connects to any server. Returns nothing when no subscription waits any more.
     async fn connect(&mut self) -> Option<Link> {
         let mut dial = Dial::new(&self.servers, None, false);
+        let begun = Instant::now();
         while !self.waiting.is_empty() {
             let mut attempt = Box::pin(dial.next());
             let result = poll_fn(|cx| {
                 while self.poll_order(cx).is_ready() {}
                 attempt.as_mut().poll(cx)
             });
-            match result.await {
-                Ok((link, _)) => return Some(link),
-                Err(Setback::Unreachable(_) | Setback::NotReady(_)) => {}
-                Err(Setback::Final(error)) => {
-                    for request in self.waiting.drain(..) {
-                        if let Request::Watch(_, subscriber) = request {
-                            subscriber.send(Item::Failed(error.clone()));
-                        }
-                    }
+            let error = match (result.await, self.servers.members.stranded()) {
+                (Ok((link, _)), None) => return Some(link),
+                (Err(Setback::Final(error)), _) => error,
+                // A watch that asks again gets a whole search of its own.
+                (_, Some(stranded)) if begun.elapsed() >= STRANDED_AFTER => Error::refused(stranded, false),
+                _ => continue,
+            };
+            for request in self.waiting.drain(..) {
+                if let Request::Watch(_, subscriber) = request {
+                    subscriber.send(Item::Failed(error.clone()));
                 }
             }
         }
@@ -385,7 +387,14 @@ impl Task {
         let is_too_fast =
             answer.as_ref().is_err_and(|refusal| refusal.known_code() == Some(Code::RateLimitExceeded));
         match (request, answer) {
-            (Request::Health, health) => drop(self.servers.learn(link, &health)),
+            (Request::Health, health) => {
+                // A node that is cut off from all others keeps its watches, also after a recovery without it.
+                let has_leader = self.servers.learn(link, &health).has_leader;
+                if health.is_ok() && !has_leader && link.generation.cluster.is_some() {
+                    self.servers.look_around();
+                }
+                return self.servers.members.stranded().map(Leaving::Refused);
+            }
             (request, _) if is_too_fast => {
                 self.waiting.push_back(request);
                 self.paused_until = Some(Instant::now() + PAUSE);

@@ -7,6 +7,12 @@
 //!
 //! The first answer may come from an outdated node. So until the client has *settled*, by learning of a leader
 //! or receiving data, more than half of the seeds win at once.
+//!
+//! The survivors of a quorum loss are never most of the seeds. So one seed is enough if its cluster
+//! [`succeeds`] the client's, and the client's has no leader. The client never returns to a predecessor.
+//!
+//! A client is *stranded* while its cluster has no leader, and a known address leads to a cluster that it may
+//! not adopt. Its cluster may have been replaced, so its watches fail.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,7 +24,7 @@ use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply};
 
 use crate::generation::Generation;
 use crate::protocol::redirect::leader_address;
-use crate::protocol::{Answer, Endpoint};
+use crate::protocol::{Answer, Endpoint, is_successor};
 
 /// The maximum number of members that are remembered besides the seeds.
 const MEMBERS_MAX: usize = 16;
@@ -31,6 +37,9 @@ const SILENCE_PENALTY: Duration = Duration::from_secs(2);
 /// pause after which that time begins anew.
 const OBJECTION_TIME: Duration = Duration::from_secs(2);
 const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a client looks for its leader before it is stranded. An election takes less.
+pub(crate) const STRANDED_AFTER: Duration = Duration::from_secs(5);
 
 /// The id of a cluster; none for servers of 0.9, which do not name it.
 pub(crate) type ClusterId = Option<[u8; 16]>;
@@ -54,6 +63,16 @@ struct State {
     cluster: ClusterId,
     /// The first and the last time at which most seeds were found in another cluster.
     proposal: Option<(Instant, Instant)>,
+    sighting: Option<Sighting>,
+}
+
+/// Other clusters have answered since the client's own last had a leader.
+#[derive(Debug)]
+struct Sighting {
+    first: Instant,
+    last: Instant,
+    /// Where the last one was.
+    address: Endpoint,
 }
 
 #[derive(Debug)]
@@ -85,6 +104,8 @@ pub(crate) struct Whereabouts {
     pub(crate) leader: Option<Endpoint>,
     /// Whether the server executes writes.
     pub(crate) is_leader: bool,
+    /// Whether the server follows a leader, or leads a quorum.
+    pub(crate) has_leader: bool,
     members: Vec<Endpoint>,
 }
 
@@ -98,9 +119,13 @@ impl Whereabouts {
         };
         let members = field("members").unwrap_or_default().split(',');
         let is_leader = matches!(field("role"), Some("leader" | "standalone"));
+        let leader = field("leader").and_then(Endpoint::parse).filter(|_| !is_leader);
+        let has_leader =
+            if is_leader { field("reason") != Some("awaiting_leader") } else { leader.is_some() };
         Self {
-            leader: field("leader").and_then(Endpoint::parse).filter(|_| !is_leader),
+            leader,
             is_leader,
+            has_leader,
             members: members.filter_map(Endpoint::parse).take(MEMBERS_MAX).collect(),
         }
     }
@@ -120,7 +145,7 @@ impl Members {
                 servers.push(Server::new(seed.clone(), true));
             }
         }
-        let state = State { servers, cluster: None, proposal: None };
+        let state = State { servers, cluster: None, proposal: None, sighting: None };
         Self {
             state: Mutex::new(state),
             generation: watch::Sender::default(),
@@ -196,7 +221,12 @@ impl Members {
             is_seed = server.is_seed;
         }
         if !is_own {
-            if !state.may_adopt(cluster, is_settled) {
+            let leaderless_for = state.note_sighting(address);
+            let is_recovered = is_seed && succeeds(cluster, state.cluster);
+            let is_predecessor = succeeds(state.cluster, cluster);
+            let has_most_seeds = !is_predecessor && state.has_most_seeds(cluster, is_settled);
+            let may_adopt = has_most_seeds || (is_recovered && leaderless_for >= OBJECTION_TIME);
+            if !may_adopt {
                 let message = format!("the server at {address} belongs to another cluster");
                 return Err(ErrorReply::new(Code::AnotherCluster, message));
             }
@@ -207,6 +237,7 @@ impl Members {
             }
             state.servers.retain(|server| server.is_seed);
             state.cluster = cluster;
+            state.sighting = None;
             self.generation.send_modify(Generation::advance);
         } else if is_seed {
             state.cluster = state.cluster.or(cluster);
@@ -224,6 +255,21 @@ impl Members {
         Ok(self.generation())
     }
 
+    /// `SRV-107` if the client is stranded.
+    pub(crate) fn stranded(&self) -> Option<ErrorReply> {
+        let state = self.state();
+        let Sighting { first, last, address } = state.sighting.as_ref()?;
+        if *last - *first < STRANDED_AFTER || last.elapsed() >= PROPOSAL_AGE_MAX {
+            return None;
+        }
+
+        let message = format!(
+            "the client finds no leader of its cluster, and the server at {address} belongs to another one: if that \
+             has replaced it, check the URL and restart the application"
+        );
+        Some(ErrorReply::new(Code::AnotherCluster, message))
+    }
+
     /// Remembers what a server of `generation` has said.
     pub(crate) fn learn(&self, generation: Generation, whereabouts: &Whereabouts) {
         let mut state = self.state();
@@ -232,6 +278,9 @@ impl Members {
         }
         if whereabouts.is_leader || whereabouts.leader.is_some() {
             self.settle();
+        }
+        if whereabouts.has_leader {
+            state.sighting = None;
         }
         if whereabouts.members.is_empty() {
             return;
@@ -261,8 +310,24 @@ impl Members {
     }
 }
 
+/// Whether both clusters have ids, and the later one [is a successor](is_successor) of the earlier one.
+fn succeeds(later: ClusterId, earlier: ClusterId) -> bool {
+    let (Some(later), Some(earlier)) = (later, earlier) else { return false };
+    is_successor(u128::from_be_bytes(later), u128::from_be_bytes(earlier))
+}
+
 impl State {
-    fn may_adopt(&mut self, cluster: ClusterId, is_settled: bool) -> bool {
+    /// Another cluster has answered. Returns the time since the first sighting.
+    fn note_sighting(&mut self, address: &Endpoint) -> Duration {
+        let now = Instant::now();
+        let recent = self.sighting.take().filter(|sighting| now - sighting.last < PROPOSAL_AGE_MAX);
+        let first = recent.map_or(now, |sighting| sighting.first);
+        self.sighting = Some(Sighting { first, last: now, address: address.clone() });
+        now - first
+    }
+
+    /// Whether most seeds lead to this cluster, and the client's own has had its time to object.
+    fn has_most_seeds(&mut self, cluster: ClusterId, is_settled: bool) -> bool {
         let names_it = |server: &Server| server.foreign == Some(cluster);
         let seeds = self.servers.iter().filter(|server| server.is_seed);
         if seeds.clone().filter(|seed| names_it(seed)).count() * 2 <= seeds.count() {
@@ -373,6 +438,62 @@ mod tests {
         assert!(!adopts_after(&|members| members.note_answer(&get, &refusal("address=10.0.0.1:8"))));
         assert!(!adopts_after(&|members| members.note_answer(&get, &Ok(Reply::Value("v".into())))));
         assert!(!adopts_after(&|members| members.learn(members.generation(), &follower)));
+    }
+
+    /// The cluster after so many recoveries of [`OWN`].
+    fn recovered(times: u8) -> ClusterId {
+        let mut id = [1; 16];
+        id[..8].fill(7 + times);
+        id[15] += times;
+        Some(id)
+    }
+
+    fn pass(members: &Members, time: Duration) {
+        let mut state = members.state();
+        state.sighting.iter_mut().for_each(|sighting| sighting.first -= time);
+        state.proposal.iter_mut().for_each(|(since, _)| *since -= time);
+    }
+
+    fn hear(members: &Members, fields: &[(&'static str, &'static str)]) {
+        let entries =
+            fields.iter().map(|&(name, value)| NamedValue { name: name.into(), value: value.into() });
+        members.learn(members.generation(), &Whereabouts::read(&Reply::Entries(entries.collect())));
+    }
+
+    #[test]
+    fn one_seed_leads_into_a_successor_unless_the_cluster_has_a_leader() {
+        let members = members(3);
+        members.settle();
+        members.admit(&at(3), recovered(2)).unwrap_err();
+        pass(&members, OBJECTION_TIME);
+        hear(&members, &[("role", "follower"), ("leader", "10.0.0.1:1")]);
+        members.admit(&at(3), recovered(2)).unwrap_err();
+
+        pass(&members, OBJECTION_TIME);
+        members.admit(&at(1), OWN).unwrap();
+        hear(&members, &[("role", "leader"), ("reason", "awaiting_leader")]);
+        assert!(members.admit(&at(8), recovered(2)).is_err(), "it is no seed");
+        assert!(members.admit(&at(3), OTHER).is_err(), "it is no successor");
+        assert_eq!(members.admit(&at(3), recovered(2)).unwrap().cluster, recovered(2));
+
+        for port in [1, 2, 1, 2] {
+            assert!(members.admit(&at(port), OWN).is_err(), "the lost nodes are back");
+            pass(&members, OBJECTION_TIME);
+        }
+    }
+
+    #[test]
+    fn a_client_is_stranded_while_it_finds_another_cluster_and_no_leader() {
+        let members = members(3);
+        members.admit(&at(8), OTHER).unwrap_err();
+        assert!(members.stranded().is_none());
+
+        pass(&members, STRANDED_AFTER);
+        members.admit(&at(8), OTHER).unwrap_err();
+        assert_eq!(members.stranded().unwrap().code, "SRV-107");
+
+        hear(&members, &[("role", "leader"), ("reason", "none")]);
+        assert!(members.stranded().is_none());
     }
 
     #[test]

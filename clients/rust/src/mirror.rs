@@ -107,6 +107,8 @@ impl Mirror {
     /// The mirror has stopped: the login was refused, or the user may not read these keys any more. Each call
     /// fails at once until it resumes. It does so after [`Client::set_login`](crate::Client::set_login), and by
     /// itself once the login works or the permission is back. Its retries back off, so that they cause no lockout.
+    ///
+    /// It also stops, with `SRV-107`, while it finds another cluster and no leader of its own.
     pub async fn changed(&mut self) -> Result<(), Error> {
         let has_news = self.changes.has_changed().unwrap_or(false);
         if has_news || self.changes.borrow().is_none() {
@@ -147,11 +149,16 @@ async fn follow(
                     tracing::warn!(%error, "a mirror has stopped");
                 }
                 let is_denied = error.code() == Code::PermissionDenied.code();
+                let is_stranded = error.code() == Code::AnotherCluster.code();
                 // Another connection may have logged in since the refusal.
                 let is_about_login =
                     servers.login.is_refused() || error.code() == Code::AuthenticationFailed.code();
                 changes.send_replace(Some(error));
 
+                if is_stranded {
+                    // The error stays until a server accepts the watch.
+                    continue;
+                }
                 if is_denied {
                     if timeout(denied_pause, logins.changed()).await.is_err() {
                         denied_pause = DENIED_PAUSE;

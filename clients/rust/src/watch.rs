@@ -144,6 +144,7 @@ impl Watch {
     ///
     /// # Errors
     /// Only what waiting does not mend: the pattern is invalid, or the user may not read these keys, or not any more.
+    /// Also `SRV-107`, while the client finds another cluster and no leader of its own. The next call goes on.
     pub async fn next(&mut self) -> Result<Event, Error> {
         while self.events.is_empty() {
             self.receive().await?;

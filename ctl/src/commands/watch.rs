@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_admin_proto::v1::*;
+use vaylix_client::protocol::is_successor;
 use vaylix_proto::Code as Stable;
 
 use super::Session;
@@ -33,6 +34,8 @@ struct Watch {
     has_begun: bool,
     /// Since when no endpoint has sent anything.
     silent_since: Option<Instant>,
+    /// The id of the cluster that has sent the last message.
+    cluster: Option<u128>,
 }
 
 /// Why a stream that was open sends nothing more.
@@ -64,7 +67,7 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
     session.client.allow_change_of_node();
     session.client.call(Kind::READ, WhoAmIRequest {}).await?;
 
-    let mut watch = Watch { request, has_begun: false, silent_since: None };
+    let mut watch = Watch { request, has_begun: false, silent_since: None, cluster: None };
     loop {
         let reason = match watch.follow(&mut session).await {
             Ok(End::Endpoint(reason)) => reason.to_owned(),
@@ -105,12 +108,33 @@ impl Watch {
                 Ok(Err(error)) => return Err(error),
                 Err(_elapsed) => return Ok(End::Endpoint("timed out")),
             };
+            self.check_cluster(&response)?;
             self.silent_since = None;
             if !response.token.is_empty() {
                 self.request.after.clone_from(&response.token);
             }
             show(session, &response, self.request.reveal)?;
         }
+    }
+
+    /// The watch follows a recovery, but goes to no other cluster, such as the copy of a rehearsal.
+    fn check_cluster(&mut self, response: &WatchResponse) -> Result<(), Error> {
+        let Some(header) = &response.header else { return Ok(()) };
+        let named = u128::from_str_radix(&header.cluster_id, 16)
+            .map_err(|error| Error::Local(format!("the server has sent an invalid cluster id: {error}")))?;
+        if let Some(own) = self.cluster
+            && named != own
+            && !is_successor(named, own)
+        {
+            return Err(Error::Local(format!(
+                "{}: the node {} belongs to another cluster than the one that was watched",
+                Stable::AnotherCluster.code(),
+                header.node_name
+            )));
+        }
+
+        self.cluster = Some(named);
+        Ok(())
     }
 }
 
@@ -149,6 +173,23 @@ fn rows(response: &WatchResponse, reveal: bool) -> Vec<[String; 5]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_watch_goes_only_to_a_successor_of_its_cluster() {
+        let request = WatchRequest::default();
+        let mut watch = Watch { request, has_begun: true, silent_since: None, cluster: None };
+        let mut check = |first_half: u64, second_half: u64| {
+            let cluster_id = format!("{first_half:016x}{second_half:016x}");
+            let header = Some(ResponseHeader { cluster_id, ..ResponseHeader::default() });
+            watch.check_cluster(&WatchResponse { header, ..WatchResponse::default() })
+        };
+
+        check(7, u64::MAX).unwrap();
+        check(7, u64::MAX).unwrap();
+        assert!(check(8, 1 << 40).unwrap_err().to_string().starts_with("SRV-107"));
+        check(3, 1).unwrap();
+        assert!(check(7, u64::MAX).is_err(), "the replaced cluster");
+    }
 
     #[test]
     fn a_change_is_one_line() {

@@ -33,6 +33,7 @@ mod connection;
 mod endpoint;
 mod error;
 mod handshake_error;
+mod lineage;
 #[cfg(test)]
 pub(crate) mod mock_server;
 pub(crate) mod numbering;
@@ -53,6 +54,7 @@ pub use endpoint::Endpoint;
 pub use error::Error;
 pub(crate) use error::late;
 pub use handshake_error::{handshake_error, is_about_client_certificate, library_error};
+pub use lineage::is_successor;
 pub use redirect::leader_address;
 pub use retry::is_retryable;
 pub use stream::Stream;

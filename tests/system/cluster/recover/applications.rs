@@ -1,12 +1,16 @@
-//! What applications and administrators find after the recovery of a cluster with TLS, logins and encrypted files.
+//! What applications and administrators find after a recovery.
 
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::ctl::ctl;
-use vaylix_testkit::scratch;
+use vaylix_testkit::outcome::outcome;
+use vaylix_testkit::process::Process;
+use vaylix_testkit::{Link, Party, scratch, session};
 
-use super::steps::{SMALL_SEGMENTS, assert_contains, audit_log, lose_disks, recover};
+use super::steps::{
+    SMALL_SEGMENTS, assert_contains, audit_log, await_line, lose_disks, pin_port, recover, start, write,
+};
 use crate::support::{Cluster, FAST_ELECTIONS, TIMEOUT, until};
 
 const PASSWORD: &str = "sample-admin-111";
@@ -81,4 +85,57 @@ fn two_of_three_disks_are_lost_under_a_lock_and_a_mirror() {
     let audit = audit_log(&cluster.nodes[2]);
     assert_contains(audit.strip_prefix(&old_audit).unwrap(), "cluster_recovered");
     administer(&cluster, 0, "audit verify").ok();
+}
+
+/// The watch is at a node that is cut off from the others, so that node neither ends it nor learns of the recovery.
+#[test]
+fn a_watch_leaves_a_lost_node_for_the_only_survivor() {
+    let mut cluster = Cluster::start_with_proxies(3, &[&FAST_ELECTIONS[..], &SMALL_SEGMENTS].concat());
+    let _port = pin_port(&mut cluster.nodes[2]);
+    write(&cluster, b"old");
+    let client = |servers: &str, words: &[&str]| {
+        let url = format!("vaylix://vaylix:vaylix@{servers}");
+        session::command(&[&["--url", &url], words].concat()).unwrap()
+    };
+    // Only the watch bypasses the proxy of the first node.
+    let lost = cluster.server(0).unwrap().address();
+    let survivor = cluster.network().address(2).to_string();
+    let servers = format!("{lost},{},{survivor}", cluster.network().address(1));
+    let watch = Process::spawn(client(&servers, &["watch", "k"])).unwrap();
+    await_line(&watch, "watching");
+
+    cluster.network().isolate(0, Link::Reset);
+    cluster.network().set_both(Party::Clients, Party::Node(0), Link::Reset);
+    cluster.kill(1);
+    recover(&cluster.nodes[2], "--lost n1,n2 --yes").ok();
+    outcome(client(&survivor, &["set", "k", "new"])).ok();
+    await_line(&watch, "k = new");
+}
+
+/// A client cannot tell such a node from the copy of a rehearsal.
+#[test]
+fn a_mirror_and_a_watch_fail_while_only_a_node_that_was_stopped_is_recovered() {
+    let mut cluster = start(3, &[]);
+    let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address.to_string()).collect();
+    let url = format!("vaylix://vaylix:vaylix@{}", addresses.join(","));
+    let watch = Process::spawn(session::command(&["--url", &url, "watch", "k"]).unwrap()).unwrap();
+    await_line(&watch, "watching");
+    let runtime = Runtime::new().unwrap();
+    let _context = runtime.enter();
+    let client = runtime.block_on(Box::pin(vaylix_client::connect(&url))).unwrap();
+    let mut mirror = runtime.block_on(client.mirror("k")).unwrap();
+
+    for node in 0..3 {
+        cluster.kill(node);
+    }
+    recover(&cluster.nodes[2], "--from n3 --lost n1,n2 --yes").ok();
+    cluster.nodes[2].start();
+    let changed = runtime.block_on(timeout(TIMEOUT, mirror.changed())).unwrap();
+    assert_eq!(changed.unwrap_err().code(), "SRV-107");
+    await_line(&watch, "SRV-107");
+
+    lose_disks(&mut cluster, &[0, 1]);
+    recover(&cluster.nodes[2], "--yes").ok();
+    cluster.set("k", b"new");
+    until("the mirror resumes", || mirror.get("k").filter(|entry| *entry.value() == "new"));
 }

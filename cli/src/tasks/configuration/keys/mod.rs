@@ -21,7 +21,7 @@ use vaylix_proto::Command;
 
 pub(super) use self::cache::Cache;
 use self::outage::Outage;
-use self::watches::Watches;
+use self::watches::{Watches, is_stranded};
 use super::variables::Naming;
 use super::{PAUSE_MAX, PAUSE_MIN, tell_problem};
 use crate::error::TaskError;
@@ -286,6 +286,10 @@ impl Source {
                     known = cluster;
                     snapshots.send_replace(Arc::new(snapshot));
                     pause = PAUSE_MIN;
+                }
+                // The watches look for their cluster for some seconds before they report this again.
+                Err(error) if is_stranded(&error) && watches.is_some() => {
+                    tell_problem(voice.log, &format!("{}: {error}", voice.consequence));
                 }
                 // The start has reported this outage.
                 Err(error) if error.kind() == ErrorKind::Unavailable => sleep(PAUSE_MIN).await,

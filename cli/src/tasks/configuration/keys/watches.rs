@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use vaylix_client::{Client, Error, Watch};
+use vaylix_proto::Code;
 
 use super::Snapshot;
 use super::layer::Layer;
@@ -173,7 +174,7 @@ impl Watches {
             received = step_of_any(&mut self.members) => received,
             never = outage.last(), if !is_served => never,
         };
-        if received.is_err() || self.is_served() {
+        if received.as_ref().is_err_and(|error| !is_stranded(error)) || self.is_served() {
             outage.end();
         }
         // Other watches may have had events before one has failed.
@@ -184,6 +185,11 @@ impl Watches {
     fn is_served(&self) -> bool {
         self.members.iter().all(|member| member.watch.is_connected())
     }
+}
+
+/// Whether a watch has found another cluster, and no leader of its own.
+pub(super) fn is_stranded(error: &Error) -> bool {
+    error.code() == Code::AnotherCluster.code()
 }
 
 /// Polls all members, so that a busy one starves no other. Returns whether there were events.
