@@ -134,7 +134,10 @@ fn a_mirror_and_a_watch_fail_while_only_a_node_that_was_stopped_is_recovered() {
     assert_eq!(changed.unwrap_err().code(), "SRV-107");
     await_line(&watch, "SRV-107");
 
-    lose_disks(&mut cluster, &[0, 1]);
+    for node in &mut cluster.nodes[..2] {
+        node.wipe();
+        node.start();
+    }
     recover(&cluster.nodes[2], "--yes").ok();
     cluster.set("k", b"new");
     until("the mirror resumes", || mirror.get("k").filter(|entry| *entry.value() == "new"));
