@@ -24,6 +24,14 @@ pub(crate) struct ChainHead {
     pub(crate) hash: String,
 }
 
+/// A line that continues the chain.
+#[derive(Debug)]
+pub(crate) struct Link {
+    /// The gap before it, if the event reports one and the missing events have not been put back.
+    pub(crate) gap: Option<Gap>,
+    pub(crate) timestamp_ms: u64,
+}
+
 impl ChainHead {
     /// Before the first event.
     pub(crate) fn genesis() -> Self {
@@ -51,12 +59,11 @@ impl ChainHead {
         *self = Self { sequence, hash };
     }
 
-    /// Checks that `line` (without its line feed) is the next event, and moves on to it. Returns the gap before
-    /// it, if the event reports one and the missing events have not been put back.
+    /// Checks that `line` (without its line feed) is the next event, and moves on to it.
     ///
     /// # Errors
     /// The reason why the line is invalid. The head of the chain does not change.
-    pub(crate) fn verify_next(&mut self, line: &[u8]) -> Result<Option<Gap>, String> {
+    pub(crate) fn verify_next(&mut self, line: &[u8]) -> Result<Link, String> {
         if line.is_empty() {
             return Err("empty audit log line".to_owned());
         }
@@ -85,7 +92,7 @@ impl ChainHead {
             return Err("event hash mismatch".to_owned());
         }
         *self = Self { sequence: expected, hash };
-        Ok(gap)
+        Ok(Link { gap, timestamp_ms: line.timestamp_ms })
     }
 }
 

@@ -43,6 +43,7 @@ pub struct EventHeader<'a> {
 pub struct Event {
     /// The object without the fields that the chain adds.
     pub(super) body: String,
+    pub(super) timestamp_ms: u64,
 }
 
 impl Event {
@@ -71,7 +72,7 @@ impl Event {
             details: details.map(|(name, value)| (Cow::Borrowed(*name), truncate(value))).collect(),
             ..Line::default()
         };
-        Self { body: line.body() }
+        Self { body: line.body(), timestamp_ms: now_ms }
     }
 
     /// An event of the server itself.

@@ -174,6 +174,10 @@ pub(super) fn anchor_path(path: &Path) -> PathBuf {
     with_suffix(path, "anchor")
 }
 
+pub(super) fn index_path(path: &Path) -> PathBuf {
+    with_suffix(path, "index")
+}
+
 fn head_path(path: &Path) -> PathBuf {
     with_suffix(path, "head")
 }

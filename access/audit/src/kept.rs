@@ -13,6 +13,7 @@ use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
 use super::files::{self, ClosedFile};
+use super::search::{Head, Span};
 
 /// The kept events take at most half the size limit of a file.
 pub(super) const FILE_DIVISOR: u64 = 2;
@@ -57,6 +58,22 @@ pub(super) fn open(path: &Path) -> io::Result<Option<File>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The span of the kept events, given that the chain begins after event `last_deleted`.
+pub(super) fn span(path: &Path, last_deleted: u64) -> io::Result<Option<Span>> {
+    let Some(file) = open(path)? else { return Ok(None) };
+    let mut reader = BufReader::new(file);
+    let mut newest_ms = 0;
+    let mut line = Vec::new();
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        // Readers skip a damaged line too.
+        if let Some(head) = Head::of(&line) {
+            newest_ms = newest_ms.max(head.timestamp_ms);
+        }
+        line.clear();
+    }
+    Ok(Some(Span { previous: 0, last: Head { sequence: last_deleted, timestamp_ms: newest_ms }, newest_ms }))
 }
 
 /// Visits the lines that were kept before the oldest file, and then those of that file.

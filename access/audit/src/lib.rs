@@ -33,7 +33,8 @@
 //! deleted, and `<name>.anchor` records the last deleted event: `{"sequence":N,"hash":"…"}`. The first remaining file
 //! must continue it. `<name>.kept` has some of the deleted events, and `<name>.tokens` the
 //! [last uses of tokens](token_uses_path). `<name>.stdout` has the number of the last event that was copied to
-//! standard output.
+//! standard output. `<name>.index` has the checksum, the two ends and the latest time of each closed file. A start
+//! verifies the lines of a closed file only if they differ from that record, and [`verify()`] always does.
 //!
 //! # Rotation by other programs
 //! Before each batch, the writer checks that its file is still at the path, and has not become shorter. Otherwise it
@@ -60,12 +61,14 @@ mod chain;
 mod event;
 mod files;
 mod gap;
+mod index;
 mod kept;
 mod limits;
 mod log;
 mod mirror;
 mod rate_limit;
 mod read;
+mod search;
 mod verify;
 mod writer;
 
@@ -76,6 +79,7 @@ pub use limits::AUDIT_RESERVED_PER_USER_MAX;
 pub use log::{AuditReservation, Log, Settings, stdout_lag};
 pub use rate_limit::SuppressionKind;
 pub use read::{AuditCursor, AuditEvent, AuditPage, may_have_executed};
+pub use search::Search;
 pub use verify::{IncompleteLine, Summary, VerifyError, check_reopen, verify};
 pub use writer::AuditFile;
 

@@ -15,7 +15,9 @@ use vaylix_settings::timestamp::now_ms;
 use super::event::{Event, EventHeader};
 use super::mirror::Mirror;
 use super::rate_limit::{EventRateLimiter, SuppressionKind};
-use super::verify::{self, Chain, VerifyError};
+use super::read::AuditCursor;
+use super::search::Span;
+use super::verify::{self, Chain, Scope, VerifyError};
 use super::writer::{self, AuditFile, Writer};
 use crate::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
 
@@ -78,7 +80,7 @@ impl Settings {
     /// [`VerifyError::Broken`] or [`VerifyError::Io`].
     pub fn verified(mut self) -> Result<Self, VerifyError> {
         writer::check(&self.path).map_err(|source| VerifyError::Io { path: self.path.clone(), source })?;
-        self.verified = Some(Arc::new(verify::read(&self.path)?));
+        self.verified = Some(Arc::new(verify::read(&self.path, Scope::Unindexed)?));
         Ok(self)
     }
 }
@@ -105,6 +107,8 @@ pub(super) struct State {
     pub(super) rate_limiter: EventRateLimiter,
     /// Set if the lines are copied to a stream.
     pub(super) mirror: OnceLock<Mirror>,
+    /// For searches by time.
+    pub(super) spans: Mutex<Arc<[Span]>>,
 }
 
 impl State {
@@ -186,6 +190,7 @@ impl Log {
             is_closing: AtomicBool::new(false),
             rate_limiter: EventRateLimiter::new(Instant::now()),
             mirror: OnceLock::new(),
+            spans: Mutex::default(),
         });
         // Every queued event holds a slot, so the queue has room for all of them and for `Close`.
         let (queue, receiver) = sync_channel(AUDIT_QUEUE_EVENTS + 1);
@@ -212,6 +217,13 @@ impl Log {
     #[inline]
     pub fn settings(&self) -> &Settings {
         &self.0.settings
+    }
+
+    /// A position after event `sequence`; 0 is the beginning.
+    #[must_use]
+    pub fn cursor_after(&self, sequence: u64) -> AuditCursor {
+        let spans = Arc::clone(&self.0.state.spans.lock());
+        AuditCursor::after(&self.0.settings.path, sequence).with_spans(spans)
     }
 
     /// Reserves `count` queue slots, if that many are free and within the share of the current user.

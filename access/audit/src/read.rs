@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use vaylix_proto::Code;
 
+use super::search::{Head, Search, Span};
 use super::{files, kept};
 
 /// Most bytes of the log to read for one page: matching events may be rare, and other readers wait meanwhile.
@@ -70,6 +72,9 @@ pub struct AuditCursor {
     time_ms: u64,
     has_kept: bool,
     complete_since_ms: u64,
+    search: Search,
+    /// As they were when the cursor was made. The times of events never change.
+    spans: Arc<[Span]>,
 }
 
 /// A page of events.
@@ -89,7 +94,25 @@ impl AuditCursor {
     /// A position after event `sequence` of the log whose newest file is `path`; 0 is the beginning.
     #[must_use]
     pub fn after(path: &Path, sequence: u64) -> Self {
-        Self { path: path.to_owned(), sequence, time_ms: 0, has_kept: false, complete_since_ms: 0 }
+        Self {
+            path: path.to_owned(),
+            sequence,
+            time_ms: 0,
+            has_kept: false,
+            complete_since_ms: 0,
+            search: Search::default(),
+            spans: Arc::default(),
+        }
+    }
+
+    pub(super) fn with_spans(self, spans: Arc<[Span]>) -> Self {
+        Self { spans, ..self }
+    }
+
+    /// Lets the cursor pass events that `search` excludes without parsing them.
+    #[must_use]
+    pub fn with_search(self, search: Search) -> Self {
+        Self { search, ..self }
     }
 
     /// Makes the cursor also read the events that were kept from deleted files.
@@ -98,10 +121,10 @@ impl AuditCursor {
         Self { has_kept: true, ..self }
     }
 
-    /// The position after another event of the same log.
+    /// The position after another event of the same log, in the same search.
     #[must_use]
     pub fn moved_to(&self, sequence: u64) -> Self {
-        Self::after(&self.path, sequence)
+        Self::after(&self.path, sequence).with_spans(Arc::clone(&self.spans)).with_search(self.search.clone())
     }
 
     /// The last event that was read, `wanted` or not.
@@ -139,9 +162,16 @@ impl AuditCursor {
                 && has_gap
                 && let Some(kept) = kept::open(&self.path)?
             {
+                self.skip_older_events(1);
                 self.read(kept, first, &mut page, count_max, &wanted)?;
             }
-            self.read(file, u64::MAX, &mut page, count_max, &wanted)?;
+            if page.more {
+                break;
+            }
+            self.skip_older_events(first);
+            if successor.is_none_or(|successor| self.sequence.saturating_add(1) < successor) {
+                self.read(file, u64::MAX, &mut page, count_max, &wanted)?;
+            }
             // Continue with the next file if this one has been closed and was read to its end. A gap may lie between.
             next = self.sequence.saturating_add(1).max(successor.unwrap_or(first));
             if page.more || self.file(next)?.is_none_or(|following| following.first == first) {
@@ -149,6 +179,23 @@ impl AuditCursor {
             }
         }
         Ok(page)
+    }
+
+    /// Passes the longest span that has event `first` and is too old for the search.
+    fn skip_older_events(&mut self, first: u64) {
+        let spans = self.spans.iter().filter(|span| span.previous < first && first <= span.last.sequence);
+        let excluded = spans.filter(|span| self.search.excludes_time(span.newest_ms));
+        let last = excluded.map(|span| span.last).max_by_key(|last| last.sequence);
+        if let Some(last) = last
+            && last.sequence > self.sequence
+        {
+            self.pass(&last);
+        }
+    }
+
+    fn pass(&mut self, head: &Head) {
+        self.sequence = head.sequence;
+        self.time_ms = head.timestamp_ms;
     }
 
     /// Adds the next events of a file to a page, up to the one before `end`.
@@ -177,26 +224,36 @@ impl AuditCursor {
             if line.last() != Some(&b'\n') {
                 return Ok(());
             }
-            let event: AuditEvent = match serde_json::from_slice(&line) {
+            let (head, event) = match self.parse(&line) {
                 // `end` is set only for the kept events. They are not verified, and have gaps anyway.
                 Err(error) if end < u64::MAX => {
                     tracing::warn!(%error, after = self.sequence, "skipped a damaged line in the retained audit events");
                     continue;
                 }
-                event => event?,
+                parsed => parsed?,
             };
-            if event.sequence >= end {
+            if head.sequence >= end {
                 return Ok(());
             }
-            if event.sequence > self.sequence {
-                self.sequence = event.sequence;
-                self.time_ms = event.timestamp_ms;
-                if wanted(&event) {
+            if head.sequence > self.sequence {
+                self.pass(&head);
+                if let Some(event) = event
+                    && wanted(&event)
+                {
                     page.bytes += line.len();
                     page.events.push(event);
                 }
             }
         }
+    }
+
+    /// The head of a line, and its event unless the search excludes it.
+    fn parse(&self, line: &[u8]) -> serde_json::Result<(Head, Option<AuditEvent>)> {
+        if let Some(head) = self.search.excluded(line) {
+            return Ok((head, None));
+        }
+        let event: AuditEvent = serde_json::from_slice(line)?;
+        Ok((Head { sequence: event.sequence, timestamp_ms: event.timestamp_ms }, Some(event)))
     }
 
     /// The file in which to look for the event `next`; none if the log has no event.
@@ -273,10 +330,4 @@ fn offset_before(file: &File, sequence: u64) -> io::Result<u64> {
         }
     }
     Ok(low)
-}
-
-#[derive(Deserialize)]
-struct Head {
-    sequence: u64,
-    timestamp_ms: u64,
 }

@@ -1,5 +1,6 @@
 //! The chain, its files, and what is refused.
 
+mod index;
 mod logrotate;
 
 use std::collections::BTreeSet;
@@ -143,7 +144,7 @@ fn the_worked_examples_hash_and_are_written_alike() {
             hash: value["previous_hash"].as_str().unwrap().to_owned(),
         };
         let mut head = before.clone();
-        assert_eq!(head.verify_next(line.as_bytes()), Ok(None));
+        assert_eq!(head.verify_next(line.as_bytes()).unwrap().gap, None);
         assert_eq!(head.hash, example["sha256"].as_str().unwrap());
         // The body follows the fields of the chain.
         let hashed = example["hashed_bytes_utf8"].as_str().unwrap();

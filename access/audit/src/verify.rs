@@ -10,6 +10,8 @@ use vaylix_proto::Code;
 use super::chain::ChainHead;
 use super::files::{self, Anchor, ClosedFile};
 use super::gap::Gap;
+use super::index::{self, Checksum, Content, Record};
+use super::search::Span;
 
 /// Longest line to read, in bytes; written lines are far shorter.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -110,6 +112,14 @@ fn file_prefix(file: Option<&Path>) -> String {
     file.map_or_else(String::new, |file| format!("{}: ", file.display()))
 }
 
+/// The files whose lines are verified.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// The active file, and closed files that the index does not have with their checksum and their place in the chain.
+    Unindexed,
+}
+
 /// The result of reading a whole log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Chain {
@@ -119,12 +129,13 @@ pub(super) struct Chain {
     pub(super) before_active: ChainHead,
     /// A later event than `head` that the log has had.
     pub(super) lost_head: Option<ChainHead>,
-    /// The closed files to keep, each with its last event.
-    pub(super) closed: Vec<(ClosedFile, ChainHead)>,
+    /// The closed files to keep, oldest first.
+    pub(super) closed: Vec<(ClosedFile, Record)>,
     /// Closed files whose deletion was interrupted.
     pub(super) obsolete: Vec<ClosedFile>,
     /// The file being written.
     pub(super) active: Part,
+    /// This and the next two fields cover only the files whose lines were verified.
     events: u64,
     first: Option<u64>,
     gaps: Vec<Gap>,
@@ -177,7 +188,7 @@ pub fn check_reopen(path: &Path) -> Result<(), VerifyError> {
     }
 
     let before = files::closed(path).map_err(failed)?;
-    let chain = read(path);
+    let chain = read(path, Scope::Unindexed);
     let has_rotated = files::closed(path).map_err(failed)? != before;
     if has_rotated { Ok(()) } else { chain.map(drop) }
 }
@@ -188,7 +199,7 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
     let names = || files::closed(path).map_err(|source| VerifyError::Io { path: path.to_owned(), source });
     for reads in 1..=FAILED_READS_MAX {
         let before = names()?;
-        let chain = read(path);
+        let chain = read(path, Scope::All);
         if names()? == before || chain.is_ok() && reads >= READS_MAX {
             return chain;
         }
@@ -199,7 +210,7 @@ fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
 }
 
 /// Reads the whole chain. Fails as [`verify`] does, except that a log without any file counts as empty.
-pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
+pub(super) fn read(path: &Path, scope: Scope) -> Result<Chain, VerifyError> {
     // Read first, so that a running server has written this event before its file is read.
     let recorded_head = files::read_head(path);
     let anchor_path = files::anchor_path(path);
@@ -211,11 +222,11 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
         _ => VerifyError::Io { path: anchor_path.clone(), source: error },
     })?;
     let mut chain = match anchor {
-        None => read_after(path, ChainHead::genesis()),
-        Some(Anchor { last, before_gap: None }) => read_after(path, last),
+        None => read_after(path, scope, ChainHead::genesis()),
+        Some(Anchor { last, before_gap: None }) => read_after(path, scope, last),
         // The missing events may have been put back. Or release 0.14 has continued behind them, in a new file.
-        Some(Anchor { last, before_gap: Some(before_gap) }) => match read_after(path, before_gap) {
-            Err(VerifyError::Broken { line: 1, .. }) => read_after(path, last),
+        Some(Anchor { last, before_gap: Some(before_gap) }) => match read_after(path, scope, before_gap) {
+            Err(VerifyError::Broken { line: 1, .. }) => read_after(path, scope, last),
             chain => chain,
         },
     }?;
@@ -224,7 +235,7 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
 }
 
 /// Reads the events behind `head`.
-fn read_after(path: &Path, head: ChainHead) -> Result<Chain, VerifyError> {
+fn read_after(path: &Path, scope: Scope, head: ChainHead) -> Result<Chain, VerifyError> {
     let closed = files::closed(path).map_err(|source| VerifyError::Io { path: path.to_owned(), source })?;
     let (obsolete, closed): (Vec<ClosedFile>, Vec<ClosedFile>) =
         closed.into_iter().partition(|file| file.first <= head.sequence);
@@ -239,15 +250,21 @@ fn read_after(path: &Path, head: ChainHead) -> Result<Chain, VerifyError> {
         first: None,
         gaps: Vec::new(),
     };
+    let index = index::read(path);
     for file in closed {
-        let part = read_file(&file.path, &mut chain.head, Some(&file.path))?;
-        if let Some(torn) = part.torn {
-            // Files are closed at the end of a line, and synced before the next one is begun.
-            let (file, reason) = (Some(file.path), "incomplete line".to_owned());
-            return Err(VerifyError::Broken { file, line: torn.line, reason });
+        let indexed = index.iter().find(|record| record.previous == chain.head);
+        let record = match indexed {
+            Some(record) if scope == Scope::Unindexed && is_unchanged(&file, record)? => record.clone(),
+            _ => chain.verify_closed(&file)?,
+        };
+        if indexed.is_some_and(|other| other.content.checksum == record.content.checksum && *other != record)
+        {
+            // A start would believe that record, and a search could miss events.
+            let reason = format!("wrong record of {}; delete the index", file.path.display());
+            return Err(VerifyError::Broken { file: Some(files::index_path(path)), line: 1, reason });
         }
-        chain.count(&part);
-        chain.closed.push((file, chain.head.clone()));
+        chain.head = record.last.clone();
+        chain.closed.push((file, record));
     }
     chain.before_active = chain.head.clone();
     let part = match read_file(path, &mut chain.head, None) {
@@ -259,6 +276,11 @@ fn read_after(path: &Path, head: ChainHead) -> Result<Chain, VerifyError> {
     Ok(chain)
 }
 
+fn is_unchanged(file: &ClosedFile, record: &Record) -> Result<bool, VerifyError> {
+    let failed = |source| VerifyError::Io { path: file.path.clone(), source };
+    Ok(Checksum::of_file(&file.path).map_err(failed)? == record.content.checksum)
+}
+
 impl Chain {
     /// Whether the files are still those that were read. Lines are only appended, and files only closed.
     pub(super) fn is_current(&self, path: &Path) -> io::Result<bool> {
@@ -268,7 +290,20 @@ impl Chain {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             found => found?.len(),
         };
-        Ok(files::closed(path)?.iter().eq(read) && len == self.active.len + torn)
+        Ok(files::closed(path)?.iter().eq(read) && len == self.active.content.checksum.bytes + torn)
+    }
+
+    /// Verifies and counts the lines of the closed file that follows the head.
+    fn verify_closed(&mut self, file: &ClosedFile) -> Result<Record, VerifyError> {
+        let mut last = self.head.clone();
+        let part = read_file(&file.path, &mut last, Some(&file.path))?;
+        if let Some(torn) = &part.torn {
+            // Files are closed at the end of a line, and synced before the next one is begun.
+            let reason = "incomplete line".to_owned();
+            return Err(VerifyError::Broken { file: Some(file.path.clone()), line: torn.line, reason });
+        }
+        self.count(&part);
+        Ok(Record { previous: self.head.clone(), last, content: part.content })
     }
 
     fn count(&mut self, part: &Part) {
@@ -285,8 +320,10 @@ pub(super) struct Part {
     gaps: Vec<Gap>,
     /// Sequence number of its first event; none when it is empty or missing.
     pub(super) first: Option<u64>,
-    /// Bytes of its complete lines.
-    pub(super) len: u64,
+    /// Its complete lines.
+    pub(super) content: Content,
+    /// Ever longer beginnings of the file.
+    pub(super) spans: Vec<Span>,
     /// Whether the last complete line lacks its line feed.
     pub(super) lacks_feed: bool,
     pub(super) torn: Option<IncompleteLine>,
@@ -295,6 +332,7 @@ pub(super) struct Part {
 fn read_file(path: &Path, head: &mut ChainHead, name: Option<&Path>) -> Result<Part, VerifyError> {
     let io = |source| VerifyError::Io { path: path.to_owned(), source };
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, File::open(path).map_err(io)?);
+    let previous = head.sequence;
     let mut part = Part::default();
     let mut line = Vec::new();
     for number in 1.. {
@@ -308,13 +346,21 @@ fn read_file(path: &Path, head: &mut ChainHead, name: Option<&Path>) -> Result<P
             return Err(broken(format!("longer than {LINE_BYTES_MAX} bytes")));
         }
         if !is_complete && serde_json::from_slice::<IgnoredAny>(&line).is_err() {
-            part.torn = Some(IncompleteLine { line: number, offset: part.len, bytes: line.len() as u64 });
+            let offset = part.content.checksum.bytes;
+            part.torn = Some(IncompleteLine { line: number, offset, bytes: line.len() as u64 });
             break;
         }
-        part.gaps.extend(head.verify_next(&line).map_err(broken)?);
+        let link = head.verify_next(&line).map_err(broken)?;
+        part.gaps.extend(link.gap);
         part.first.get_or_insert(head.sequence);
         part.events += 1;
-        part.len += line.len() as u64 + u64::from(is_complete);
+        if is_complete {
+            line.push(b'\n');
+        }
+        part.content.add_event(&line, link.timestamp_ms);
+        if part.content.has_outgrown(&part.spans) {
+            part.spans.push(part.content.span(previous, head.sequence));
+        }
         part.lacks_feed = !is_complete;
     }
     Ok(part)

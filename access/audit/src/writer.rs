@@ -17,10 +17,12 @@ use super::chain::ChainHead;
 use super::event::Event;
 use super::files::{self, Anchor, ClosedFile};
 use super::gap::{self, Gap};
+use super::index::{self, Content, Record};
 use super::kept;
 use super::log::{Message, Settings, State};
 use super::mirror::Mirror;
-use super::verify::{self, VerifyError};
+use super::search::Span;
+use super::verify::{self, Scope, VerifyError};
 use crate::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
 
 /// Pause between retries of a failed write or sync.
@@ -70,8 +72,13 @@ pub(crate) struct Writer {
     has_new_names: bool,
     /// The first event of the active file; none while it is empty.
     first: Option<u64>,
-    /// Closed files with their last events, oldest first.
-    closed: Vec<(ClosedFile, ChainHead)>,
+    /// The lines of the active file, including those that have not been written yet.
+    content: Content,
+    /// Ever longer beginnings of the active file.
+    active_spans: Vec<Span>,
+    kept_span: Option<Span>,
+    /// Oldest first.
+    closed: Vec<(ClosedFile, Record)>,
     /// The last event before the active file.
     before_active: ChainHead,
     head: ChainHead,
@@ -109,7 +116,7 @@ impl Writer {
             Some(chain) if chain.is_current(&path).map_err(io)? => Arc::unwrap_or_clone(chain),
             _ => {
                 make_durable(&path).map_err(io)?;
-                verify::read(&path)?
+                verify::read(&path, Scope::Unindexed)?
             }
         };
         for file in &chain.obsolete {
@@ -123,12 +130,15 @@ impl Writer {
             directory,
             has_new_names: false,
             first: chain.active.first,
+            content: chain.active.content,
+            active_spans: chain.active.spans,
+            kept_span: None,
             closed: chain.closed,
             before_active: chain.before_active,
             head: chain.head,
             is_head_stale: false,
             lines: Vec::new(),
-            synced_len: chain.active.len,
+            synced_len: chain.active.content.checksum.bytes,
             unsynced: Vec::new(),
             sync_due: None,
             report_due: None,
@@ -137,6 +147,7 @@ impl Writer {
         };
         if chain.active.lacks_feed {
             writer.lines.push(b'\n');
+            writer.content.checksum.add(b"\n");
         }
         if let Some(lost_head) = &chain.lost_head {
             let last_remaining = std::mem::replace(&mut writer.head, lost_head.clone());
@@ -161,6 +172,7 @@ impl Writer {
         writer.lines.clear();
         writer.publish();
         writer.record_head();
+        writer.update_index();
         Ok(writer)
     }
 
@@ -181,6 +193,10 @@ impl Writer {
             let is_open = self.receive();
             self.report_suppressed(!is_open);
             self.write();
+            if self.content.has_outgrown(&self.active_spans) {
+                self.active_spans.push(self.content.span(self.before_active.sequence, self.head.sequence));
+                self.publish_spans();
+            }
             for reader in self.waiting.drain(..) {
                 // The reader may have timed out.
                 _ = reader.send(());
@@ -267,6 +283,8 @@ impl Writer {
             None => self.create_file()?,
         }
         self.first = None;
+        self.content = Content::default();
+        self.active_spans.clear();
         self.synced_len = 0;
         self.report_gap(&self.before_active.clone());
         self.write();
@@ -308,8 +326,39 @@ impl Writer {
         }
     }
 
+    fn publish_spans(&self) {
+        let closed = self
+            .closed
+            .iter()
+            .map(|(_, record)| record.content.span(record.previous.sequence, record.last.sequence));
+        let spans = self.kept_span.into_iter().chain(closed).chain(self.active_spans.iter().copied());
+        *self.state.spans.lock() = spans.collect();
+    }
+
+    /// Describes the closed files and the kept events to readers, and stores the records for the next start.
+    fn update_index(&mut self) {
+        let records: Vec<Record> = self.closed.iter().map(|(_, record)| record.clone()).collect();
+        let last_deleted = records.first().map_or(&self.before_active, |oldest| &oldest.previous).sequence;
+        self.kept_span = kept::span(&self.settings.path, last_deleted).unwrap_or_else(|error| {
+            tracing::warn!(target: "server.audit", %error, "cannot read the retained audit events");
+            None
+        });
+        self.publish_spans();
+
+        if index::read(&self.settings.path) != records
+            && let Err(error) = index::write(&self.settings.path, &records)
+        {
+            tracing::warn!(
+                target: "server.audit", %error,
+                "cannot write the index of the audit log; the next start will take longer"
+            );
+        }
+    }
+
     fn append(&mut self, event: &Event) {
+        let start = self.lines.len();
         self.head.append(&event.body, &mut self.lines);
+        self.content.add_event(&self.lines[start..], event.timestamp_ms);
         self.first.get_or_insert(self.head.sequence);
         self.report_due.get_or_insert_with(|| Instant::now() + REPORT_EVERY);
     }
@@ -432,9 +481,13 @@ impl Writer {
         }
         let started = self.start_next_file(first);
         self.sync();
-        if let Err(error) = started.and_then(|()| self.delete_old_files()) {
+        if let Err(error) = started {
+            return self.report_failure(&error);
+        }
+        if let Err(error) = self.delete_old_files() {
             self.report_failure(&error);
         }
+        self.update_index();
     }
 
     fn start_next_file(&mut self, first: u64) -> io::Result<()> {
@@ -448,8 +501,13 @@ impl Writer {
         }
         self.first = None;
         self.synced_len = 0;
-        self.before_active = self.head.clone();
-        self.closed.push((ClosedFile { first, path: closed }, self.head.clone()));
+        self.active_spans.clear();
+        let record = Record {
+            previous: std::mem::replace(&mut self.before_active, self.head.clone()),
+            last: self.head.clone(),
+            content: std::mem::take(&mut self.content),
+        };
+        self.closed.push((ClosedFile { first, path: closed }, record));
         Ok(())
     }
 
@@ -476,13 +534,16 @@ impl Writer {
     /// Deletes the oldest files beyond the number to keep, after recording the last deleted event.
     fn delete_old_files(&mut self) -> io::Result<()> {
         while self.closed.len() > self.settings.closed_files_max {
-            let (oldest, last) = &self.closed[0];
+            let (oldest, record) = &self.closed[0];
             let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_DIVISOR;
             if let Err(error) = kept::add(&self.settings.path, oldest, kept_bytes_max) {
                 // The deletion goes on: a full disk needs it.
                 tracing::error!(target: "server.audit", %error, "cannot retain events from the oldest audit file");
             }
-            files::write_anchor(&self.settings.path, &Anchor { last: last.clone(), before_gap: None })?;
+            files::write_anchor(
+                &self.settings.path,
+                &Anchor { last: record.last.clone(), before_gap: None },
+            )?;
             fs::remove_file(&oldest.path)?;
             self.closed.remove(0);
         }

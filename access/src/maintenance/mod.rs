@@ -108,7 +108,7 @@ impl Maintenance {
             let operation = Operation::audited(OperationKind::ReadAudit, "audit_read", &[]);
             let audit = caller.operate(operation, |gateway| async { Ok(&gateway.recorder.audit) }).await?;
             audit.flush().await;
-            Ok((AuditCursor::after(&audit.settings().path, sequence), audit.sequence()))
+            Ok((audit.cursor_after(sequence), audit.sequence()))
         })
     }
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use vaylix_access::Pattern;
-use vaylix_access::audit::{AuditEvent as LoggedEvent, Gap, may_have_executed};
+use vaylix_access::audit::{AuditEvent as LoggedEvent, Gap, Search, may_have_executed};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
 use vaylix_settings::unescape;
@@ -19,6 +19,9 @@ use crate::pagination::page_size;
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
+/// The factor by which each stretch of a search from the end is longer than the one before.
+const STRETCH_GROWTH: u64 = 4;
+
 pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
     if request.newest_first && request.with_kept {
         return Err(ApiError::field("with_kept", "retained events can be listed only oldest first"));
@@ -29,6 +32,7 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
     let mut caller = auth.identify().await?;
     let access = auth.access()?;
     let (cursor, newest) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
+    let cursor = cursor.with_search(search(request.filter.as_ref()));
     let mut cursor = if request.with_kept { cursor.with_kept() } else { cursor };
     let size = page_size(request.size);
     let mut events = Vec::new();
@@ -126,41 +130,57 @@ pub(crate) async fn tail(
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
     let access = auth.access()?;
-    let (mut cursor, sequence) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
+    let (cursor, sequence) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
     if request.after_sequence > sequence {
         // The stream would leave out new events until the log has reached that number.
         return Err(ApiError::field("after_sequence", "the audit log of this node has no such event"));
     }
     auth.begin_stream(&caller, StreamKind::Monitor)?;
-    // Events after this one are new, even if reading the earlier ones takes long.
-    let last_existing = if request.after_sequence == 0 { sequence } else { 0 };
-    let last = usize::try_from(request.last).unwrap_or(PAGE_MAX).min(PAGE_MAX);
-    let mut recent = VecDeque::with_capacity(last);
+    let origin = cursor.with_search(search(request.filter.as_ref()));
+    let is_resumed = request.after_sequence > 0;
+    // Events after this one are new, even if finding the earlier ones takes long.
+    let last_existing = if is_resumed { request.after_sequence } else { sequence };
+    let count = if is_resumed { 0 } else { usize::try_from(request.last).unwrap_or(PAGE_MAX).min(PAGE_MAX) };
     let node = caller.executor().node_name;
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
+        // Oldest first.
+        let mut unsent = VecDeque::new();
+        let mut end = last_existing;
+        let mut stretch = count as u64;
+        while unsent.len() < count && end > 0 {
+            let start = end.saturating_sub(stretch);
+            let mut cursor = origin.moved_to(start);
+            let mut found = VecDeque::new();
+            while cursor.sequence() < end {
+                let wanted = wanted(request.filter.clone());
+                let (next, page) = access.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
+                cursor = next;
+                found.extend(page.events.into_iter().filter(|event| event.sequence <= end));
+                found.drain(..found.len().saturating_sub(count - unsent.len()));
+                if !page.more {
+                    break;
+                }
+            }
+            found.append(&mut unsent);
+            unsent = found;
+            end = start;
+            stretch = stretch.saturating_mul(STRETCH_GROWTH);
+        }
+
+        let mut cursor = origin.moved_to(last_existing);
         loop {
             let wanted = wanted(request.filter.clone());
             let (next, page) = access.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
             cursor = next;
-            for event in page.events {
-                // Of the existing events only the last few are returned.
-                let is_existing = event.sequence <= last_existing;
-                recent.push_back(event);
-                if is_existing && recent.len() > last {
-                    recent.pop_front();
-                }
-            }
-            if page.more {
-                continue;
-            }
-            for event in recent.drain(..) {
+            unsent.extend(page.events);
+            for event in unsent.drain(..) {
                 let response =
                     TailEventsResponse { header: header(&caller), event: Some(to_proto(event, &node)) };
                 if sender.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }
             }
-            if !stream::pause(&sender, &mut changes).await {
+            if !page.more && !stream::pause(&sender, &mut changes).await {
                 return Ok(());
             }
             if changes.is_stopping() {
@@ -170,6 +190,18 @@ pub(crate) async fn tail(
             caller.check_permission(OperationKind::ReadAudit)?;
         }
     }))
+}
+
+/// The part of a filter that needs no parsed event.
+fn search(filter: Option<&AuditFilter>) -> Search {
+    let Some(filter) = filter else { return Search::default() };
+    let mut search = Search::since(filter.since_ms);
+    for value in [&filter.user, &filter.event_type, &filter.status] {
+        if !value.is_empty() {
+            search.require(value);
+        }
+    }
+    search
 }
 
 fn wanted(filter: Option<AuditFilter>) -> Box<dyn Fn(&LoggedEvent) -> bool + Send> {

@@ -21,8 +21,8 @@ const HEADS: [&str; 10] =
 const WIDTHS: [usize; 10] = [24, 8, 24, 10, 9, 7, 19, 21, 10, 0];
 const NODE_COLUMN: usize = 8;
 
-/// How many events to search backwards at first, and the factor by which this distance grows.
-const SEARCH_STEP: u64 = 1000;
+/// The fewest events to search backwards at first, and the factor by which this distance grows.
+const SEARCH_STEP: u64 = 50;
 const SEARCH_GROWTH: u64 = 4;
 
 pub(super) async fn run(mut session: Session, verb: &AuditVerb) -> Result<(), Error> {
@@ -195,7 +195,7 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
     drop(stream);
     let newest = newest.map_or(0, |event| event.sequence);
     let count = usize::try_from(lines).unwrap_or(usize::MAX);
-    let mut distance = SEARCH_STEP;
+    let mut distance = SEARCH_STEP.max(u64::from(lines));
     let found = loop {
         let start = newest.saturating_sub(distance);
         let mut found = VecDeque::new();

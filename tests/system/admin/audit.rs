@@ -267,6 +267,58 @@ fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing
 }
 
 #[test]
+fn searches_parse_only_the_events_that_they_may_need() {
+    let server = Server::start(&[]).unwrap();
+    let add_events = |count: usize| {
+        for _ in 0..count {
+            assert_eq!(call(&server, "POST", "/v1/audit/events", r#"{"size":1}"#).0, 200);
+        }
+    };
+    add_events(30);
+    create_application(&server, "app", &[("read", "own/*")]);
+    add_events(80);
+    let sequences = |command: &str| {
+        let Outcome { status, stdout, stderr } = ctl::run(&server, &format!("{command} --json"));
+        assert_eq!(status, 0, "{command}: {stderr}");
+        let sequence = |line| serde_json::from_str::<Value>(line).unwrap()["sequence"].clone();
+        stdout.lines().map(sequence).collect::<Vec<_>>()
+    };
+    let of_app = sequences("audit list --of-user app");
+    assert!(!of_app.is_empty());
+
+    // Whoever parses the second line fails.
+    let path = server.data_dir().join("audit.log");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (line_end, _) = text.match_indices('\n').nth(1).unwrap();
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b" ", line_end as u64 - 1).unwrap();
+    assert_ne!(ctl::run(&server, "audit list").status, 0);
+
+    assert_eq!(sequences("audit tail -n 3").len(), 3);
+    assert_eq!(sequences("audit list --of-user app"), of_app);
+    assert_eq!(sequences("audit tail -n 100 --of-user app"), of_app);
+    assert!(sequences("audit list --type restore").is_empty());
+
+    // The stream finds its last events in several stretches, and sends them oldest first.
+    create_role(&server, "first");
+    create_role(&server, "second");
+    add_events(20);
+    create_role(&server, "third");
+    let login = call(&server, "POST", "/v1/login", r#"{"user":"vaylix","password":"vaylix"}"#).1;
+    let authorization = format!("Bearer {}", login["token"].as_str().unwrap());
+    run(async {
+        let mut client = AuditServiceClient::new(channel(admin_address(&server)).await);
+        let filter = AuditFilter { event_type: "rbac_create_role".to_owned(), ..Default::default() };
+        let request = TailEventsRequest { last: 2, filter: Some(filter), after_sequence: 0 };
+        let mut tail =
+            client.tail_events(with_authorization(&authorization, request)).await.unwrap().into_inner();
+        for role in ["second", "third"] {
+            assert_eq!(tail.message().await.unwrap().unwrap().event.unwrap().details["role"], role);
+        }
+    });
+}
+
+#[test]
 fn a_gap_is_reported_and_pages_lead_across_it() {
     let mut server = Server::start(&[]).unwrap();
     server.stop("TERM").unwrap();

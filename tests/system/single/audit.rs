@@ -219,8 +219,8 @@ fn audit_and_lockout_settings_take_effect() {
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     // The one being written, two closed ones, the note about those before, their kept events, the record of
-    // the head, and the uses of tokens.
-    assert_eq!(names.len(), 7, "{names:?}");
+    // the head, the index, and the uses of tokens.
+    assert_eq!(names.len(), 8, "{names:?}");
 }
 
 #[test]

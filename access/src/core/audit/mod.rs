@@ -7,7 +7,7 @@ pub(crate) mod token_addresses;
 pub(crate) mod token_uses;
 
 pub use vaylix_audit::{
-    AuditCursor, AuditEvent, AuditPage, Gap, IncompleteLine, Settings, Summary, VerifyError, check_reopen,
-    may_have_executed, stdout_lag, verify,
+    AuditCursor, AuditEvent, AuditPage, Gap, IncompleteLine, Search, Settings, Summary, VerifyError,
+    check_reopen, may_have_executed, stdout_lag, verify,
 };
 pub(crate) use vaylix_audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind};
