@@ -120,6 +120,7 @@ impl Node {
             pitr_window: PitrWindow::new(&config),
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
+            deferred_purge: tokio::sync::watch::Sender::new(None),
         });
         let (cluster, tasks) = config.cluster.clone().map(|own| Cluster::start(&node, own, &config)).unzip();
         let mut background = tasks.unwrap_or_default();
@@ -146,6 +147,7 @@ impl Node {
             worker.abort_handle(),
             spawn(Box::pin(leases.clone().run())),
             spawn(Box::pin(snapshots.clone().run())),
+            spawn(Box::pin(snapshots.clone().release_transfer_log())),
             spawn(Box::pin(snapshots.clone().skip_damaged_log())),
             spawn(Box::pin(keys.clone().run())),
             spawn(Box::pin(repair::watch_files_set_aside(node.clone()))),

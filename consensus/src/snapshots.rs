@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::snapshot::{self, Retention};
@@ -51,13 +51,17 @@ const REPLAY_SIZE_DIVISOR: u64 = 2;
 /// supervisor allows.
 const STOP_SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What happens to the snapshots and the log that are kept only for point-in-time recovery, or for transfers.
+/// The interval between checks whether the log that is kept for transfers is still needed.
+const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a purge keeps of the history before the last snapshot. A lack of space gives it up in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PitrHistory {
-    /// Kept as long as configured.
-    Kept,
-    /// Deleted to free space on a full disk.
-    Dropped,
+enum Kept {
+    /// The configured history, and the log that the receivers of snapshots need.
+    All,
+    /// The configured history: older snapshots and log, for point-in-time recovery and lagging followers.
+    Configured,
+    Nothing,
 }
 
 pub(crate) struct Snapshots {
@@ -69,6 +73,8 @@ pub(crate) struct Snapshots {
     pub(crate) interval: Option<Duration>,
     /// Allows one snapshot at a time.
     pub(crate) lock: Mutex<()>,
+    /// The last record of the snapshot whose purge has kept log for a transfer, until that log is released.
+    pub(crate) deferred_purge: watch::Sender<Option<u64>>,
 }
 
 impl Snapshots {
@@ -151,6 +157,26 @@ impl Snapshots {
         blocking(move || node.wal.snapshot_space(&node.dir)).await.ok()?
     }
 
+    /// Purges the log that was kept for transfers as soon as they have ended or failed. The next snapshot cannot be
+    /// relied on for that, because a receiver that keeps failing may have begun another transfer by then. Runs until
+    /// the node stops.
+    pub(crate) async fn release_transfer_log(self: Arc<Self>) {
+        let mut deferred = self.deferred_purge.subscribe();
+        while deferred.wait_for(Option::is_some).await.is_ok() {
+            tokio::time::sleep(TRANSFER_CHECK_INTERVAL).await;
+            let _guard = self.lock.lock().await;
+            let Some(last) = *deferred.borrow() else { continue };
+            if self.log_for_transfers(last).is_some() || self.node.applied_state.quarantine.is_imposed() {
+                continue;
+            }
+
+            // A purge fails only if the node is stopping, or has lost its data directory.
+            if self.purge(last, Kept::All).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Moves the start of the log past damage that was found during a read for a follower. The follower then
     /// gets a snapshot. Runs until the node stops.
     pub(crate) async fn skip_damaged_log(self: Arc<Self>) {
@@ -211,32 +237,38 @@ impl Snapshots {
         let last = view.record_index();
         if self.node.applied_state.is_stored(last) {
             return if self.is_log_space_low() {
-                self.purge(last, PitrHistory::Dropped).await
+                self.purge(last, self.less_than(Kept::All)).await
             } else {
                 Ok(())
             };
         }
-        let mut pitr_history = self.pitr_history();
-        if pitr_history == PitrHistory::Dropped {
-            self.drop_pitr_history().await?;
+
+        let mut kept = Kept::All;
+        if self.is_log_space_low() {
+            kept = self.free_space(kept).await?;
         }
-        let stored = match self.store(&view, is_urgent).await {
-            // The disk can be too full for the snapshot before the log is short of space.
-            Err(error)
-                if error.trouble() == Some(DiskErrorKind::NoSpace) && pitr_history == PitrHistory::Kept =>
-            {
-                tracing::warn!(%error, "no disk space for a snapshot: deleting point-in-time recovery history");
-                pitr_history = PitrHistory::Dropped;
-                self.drop_pitr_history().await?;
-                self.store(&view, true).await?
+        let stored = loop {
+            match self.store(&view, is_urgent || kept != Kept::All).await {
+                // The disk can be too full for the snapshot before the log is short of space.
+                Err(error) if error.trouble() == Some(DiskErrorKind::NoSpace) && kept != Kept::Nothing => {
+                    tracing::warn!(%error, "no disk space for a snapshot");
+                    kept = self.free_space(kept).await?;
+                }
+                stored => break stored?,
             }
-            stored => stored?,
         };
         tracing::info!(index = last, size_bytes = stored.info.size_bytes, "snapshot taken");
-        if self.is_log_space_low() || is_urgent && self.space().await.is_some_and(|space| space.is_short()) {
-            pitr_history = PitrHistory::Dropped;
+
+        let is_short = async || is_urgent && self.space().await.is_some_and(|space| space.is_short());
+        if kept == Kept::All && (self.is_log_space_low() || is_short().await) {
+            kept = self.less_than(kept);
         }
-        self.purge(last, pitr_history).await
+        self.purge(last, kept).await?;
+        // The log has not tried to allocate again yet, so only a new measurement shows whether that was enough.
+        if kept == Kept::Configured && is_short().await {
+            self.purge(last, Kept::Nothing).await?;
+        }
+        Ok(())
     }
 
     /// Writes a snapshot of everything applied before the call, whatever is on disk. Purges nothing.
@@ -345,17 +377,19 @@ impl Snapshots {
         })?
     }
 
-    /// Frees the space of everything that the snapshot on disk makes unnecessary: the next snapshot may need it.
-    async fn drop_pitr_history(&self) -> Result<(), SnapshotError> {
-        match self.node.applied_state.stored() {
-            Some(stored) => self.purge(stored.record_index(), PitrHistory::Dropped).await,
-            None => Ok(()),
+    /// Gives up the next part of the history, because the next snapshot may need its space. Returns what is still kept.
+    async fn free_space(&self, kept: Kept) -> Result<Kept, SnapshotError> {
+        let kept = self.less_than(kept);
+        if let Some(stored) = self.node.applied_state.stored() {
+            self.purge(stored.record_index(), kept).await?;
         }
+        Ok(kept)
     }
 
-    /// Whether to keep the history for point-in-time recovery: space for writes matters more.
-    fn pitr_history(&self) -> PitrHistory {
-        if self.is_log_space_low() { PitrHistory::Dropped } else { PitrHistory::Kept }
+    /// What to keep if the disk has no space for `kept`.
+    fn less_than(&self, kept: Kept) -> Kept {
+        let has_transfer_log = kept == Kept::All && self.deferred_purge.borrow().is_some();
+        if has_transfer_log { Kept::Configured } else { Kept::Nothing }
     }
 
     /// Takes the snapshot of a clean stop, but only if the next start gains more by it than the stop loses. Replaying
@@ -387,9 +421,9 @@ impl Snapshots {
     }
 
     /// Deletes older snapshots, tells openraft of the last one, and purges the log that it covers.
-    async fn purge(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
+    async fn purge(&self, last: u64, kept: Kept) -> Result<(), SnapshotError> {
         let mut purge = std::pin::pin!(async {
-            self.purge_with_openraft(last, pitr_history).await?;
+            self.purge_with_openraft(last, kept).await?;
             self.report_purge().await
         });
         loop {
@@ -416,36 +450,39 @@ impl Snapshots {
         Ok(())
     }
 
-    async fn purge_with_openraft(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
-        let (retention, segments) = match pitr_history {
+    async fn purge_with_openraft(&self, last: u64, kept: Kept) -> Result<(), SnapshotError> {
+        let (retention, segments) = if kept == Kept::Nothing {
+            tracing::warn!("disk full: deleting point-in-time recovery history");
+            (Retention::NONE, 0)
+        } else if self.pitr.keeps_any() {
             // Each explicit snapshot seals a segment, which must not shorten the restorable history.
-            PitrHistory::Kept if self.pitr.keeps_any() => {
-                (self.pitr, self.node.wal.count_by_size(self.retained_segments))
-            }
-            PitrHistory::Kept => (self.pitr, self.retained_segments),
-            PitrHistory::Dropped => {
-                tracing::warn!("disk full: deleting point-in-time recovery history");
-                (Retention::NONE, 0)
-            }
+            (self.pitr, self.node.wal.count_by_size(self.retained_segments))
+        } else {
+            (self.pitr, self.retained_segments)
         };
         // First, because openraft may be waiting for the space that this frees.
         let needed_after = self.retain(retention).await;
-        let for_transfers = match pitr_history {
-            PitrHistory::Kept => self.log_for_transfers(last),
-            PitrHistory::Dropped => None,
-        };
-        // openraft accepts no view that is older than the last snapshot that it knows, so no transfer could resume.
-        if for_transfers.is_some_and(|needed| needed.is_view_needed) {
-            return Ok(());
+
+        let for_transfers = if kept == Kept::All { self.log_for_transfers(last) } else { None };
+        let was_deferred = self.deferred_purge.send_replace(for_transfers.map(|_| last)).is_some();
+        if was_deferred && kept != Kept::All {
+            tracing::warn!("low disk space: deleting the log that was kept for a snapshot transfer");
         }
-        raft::report_snapshot(&self.node.raft, last).await?;
+        // openraft accepts no view that is older than the last snapshot that it knows, so no transfer could resume.
+        if !for_transfers.is_some_and(|needed| needed.is_view_needed) {
+            raft::report_snapshot(&self.node.raft, last).await?;
+        }
+
         let Some(needed_after) = needed_after else { return Ok(()) };
         let needed_after = for_transfers.map_or(needed_after, |needed| needed.after.min(needed_after));
-        let up_to = match segments {
-            0 => Some(last),
-            kept => self.node.wal.last_before_newest(kept).map(|retained| retained.min(last)),
+        let unretained = match segments {
+            0 => last,
+            kept => self.node.wal.last_before_newest(kept).unwrap_or(0).min(last),
         };
-        raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
+        let reported = codec::record_index(self.node.raft.metrics().borrow().snapshot);
+        let up_to = unretained.min(needed_after).min(reported);
+        self.node.applied_state.sent_snapshots.record_purge(up_to);
+        raft::purge(&self.node.raft, up_to).await
     }
 
     /// The log before the record `last` that this leader keeps for the receivers of its snapshots.

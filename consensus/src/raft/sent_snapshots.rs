@@ -27,6 +27,8 @@ pub(crate) struct SentSnapshots {
     transfers: Mutex<BTreeMap<Peer, Weak<Transfer>>>,
     /// The nodes that have accepted a snapshot, and have not caught up yet.
     receivers: Mutex<BTreeMap<Peer, Receiver>>,
+    /// The record up to which snapshots have had the log purged.
+    purged: AtomicU64,
 }
 
 /// The counters of one transfer, in bytes of the image before compression.
@@ -101,6 +103,21 @@ impl SentSnapshots {
             receiver.progressed_at = Instant::now();
         }
         was_receiving && !is_view_needed(&receivers)
+    }
+
+    /// The peer has lost or refused what it had of its snapshot, so its transfer cannot resume.
+    pub(crate) fn forget(&self, peer: &Peer) {
+        self.receivers.lock().remove(peer);
+    }
+
+    /// The log is about to be purged up to this record.
+    pub(crate) fn record_purge(&self, up_to: u64) {
+        self.purged.fetch_max(up_to, Ordering::Relaxed);
+    }
+
+    /// Whether the log still has the records after a snapshot that ends with the record `last`.
+    pub(crate) fn is_continued(&self, last: u64) -> bool {
+        last >= self.purged.load(Ordering::Relaxed)
     }
 
     /// Whether a transfer runs, or may resume.

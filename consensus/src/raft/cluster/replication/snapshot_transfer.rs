@@ -376,6 +376,10 @@ pub(crate) async fn send_snapshot(
     let mut acked = 0;
     match sender.send(&PartRequest::Begin { id, vote, meta, is_repair }).await? {
         PartResponse::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
+        // No log is kept for a peer until it has answered, which can take long.
+        PartResponse::Next(_) if !is_repair && !sent_snapshots.is_continued(last_record) => {
+            return Err(broken("the log after the snapshot has been purged"));
+        }
         PartResponse::Next(0) => tracing::info!(to = %peer.address, last, "sending a snapshot"),
         PartResponse::Next(offset) => {
             tracing::info!(to = %peer.address, last, offset, "resuming snapshot transfer");

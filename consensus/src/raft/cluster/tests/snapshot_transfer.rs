@@ -28,7 +28,10 @@ fn noise(seed: usize) -> Vec<u8> {
 
 /// A cluster in which a node is down, and needs a snapshot of several chunks. Returns the leader and that node.
 async fn trio_with_a_lagging_node() -> (Trio, usize, usize) {
-    let mut trio = Trio::start([CALM; 3]).await;
+    leave_a_node_behind(Trio::start([CALM; 3]).await).await
+}
+
+async fn leave_a_node_behind(mut trio: Trio) -> (Trio, usize, usize) {
     let leader = trio.leader().await;
     let behind = (leader + 1) % 3;
     trio.await_applied(leader).await;
@@ -101,11 +104,89 @@ async fn the_log_after_a_snapshot_is_kept_until_its_receiver_has_caught_up() {
     drop(obstacle);
     expect_equal_digests(&trio).await;
     assert_eq!(trio.node(behind).status().snapshots.taken, 1, "it needed another snapshot");
-    let sent = &trio.rpc_handler(leader).0.local.applied_state.sent_snapshots;
-    until("no log is kept", || sent.needed_log(0, |_| 0).is_none().then_some(())).await;
-    trio.set_through(&[leader], "after").await;
+    until("the log is purged without another snapshot", || is_log_purged(&trio, leader).then_some(())).await;
+    trio.stop().await;
+}
+
+/// Whether the node has purged all the log that its snapshot covers.
+fn is_log_purged(trio: &Trio, node: usize) -> bool {
+    let local = trio.rpc_handler(node).0.local.clone();
+    local.log_store.wal().purged().is_some_and(|purged| purged.index >= local.applied_state.stored_index())
+}
+
+/// Makes the node take its disk for full, until `forget_lack_of_snapshot_space`.
+async fn report_full_disk(trio: &Trio, leader: usize) {
+    trio.set_through(&[leader], "full").await;
+    let applied_state = trio.rpc_handler(leader).0.local.applied_state.clone();
+    let meta = applied_state.view().unwrap().meta;
+    assert!(applied_state.store_received(&meta, |_| Err(io::ErrorKind::StorageFull.into())).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_log_is_kept_for_a_receiver_that_cannot_store_the_snapshot() {
+    let (mut trio, leader, behind) = trio_with_a_lagging_node().await;
+    trio.starve(behind);
+    trio.start_node(behind).await;
+    let obstacle = trio.obstruct_file(behind, "snapshot.bin");
+    trio.heal();
+    until("it has failed", || (trio.node(behind).status().snapshots.failed > 0).then_some(())).await;
+
+    trio.set_through(&[leader], "during").await;
     trio.node(leader).snapshot().await.unwrap();
-    assert_ne!(wal.purged(), purged);
+    until("the log is purged", || is_log_purged(&trio, leader).then_some(())).await;
+    obstacle.remove();
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_returns_gets_no_snapshot_that_the_log_does_not_continue() {
+    let (mut trio, leader, behind) = trio_with_a_lagging_node().await;
+    let applied_state = trio.rpc_handler(leader).0.local.applied_state.clone();
+    let is_view_kept = || {
+        let offered = applied_state.outgoing_snapshot(0).unwrap().meta.last_log_id;
+        offered < applied_state.view().unwrap().meta.last_log_id
+    };
+    trio.starve(behind);
+    trio.start_node(behind).await;
+    while !is_view_kept() {
+        trio.set_through(&[leader], "during").await;
+    }
+    trio.node(leader).snapshot().await.unwrap();
+    assert!(is_log_purged(&trio, leader));
+
+    trio.heal();
+    expect_equal_digests(&trio).await;
+    trio.await_applied(leader).await;
+    assert_eq!(trio.node(behind).status().snapshots.taken, 1);
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_lacks_space_gives_up_a_transfer_before_its_restore_points() {
+    let (mut trio, leader, behind) = leave_a_node_behind(Trio::start_with_pitr([CALM; 3]).await).await;
+    let local = trio.rpc_handler(leader).0.local.clone();
+    let older_snapshots = trio.data_dir(leader).join("snapshots");
+    let restore_points = || std::fs::read_dir(&older_snapshots).unwrap().count();
+    // Otherwise the log that is kept for recovery would reach the lagging node.
+    report_full_disk(&trio, leader).await;
+    trio.node(leader).snapshot().await.unwrap();
+    local.applied_state.forget_lack_of_snapshot_space();
+
+    let obstacle = begin_stuck_transfer(&mut trio, leader, behind).await;
+    trio.set_through(&[leader], "during").await;
+    trio.node(leader).snapshot().await.unwrap();
+    assert_eq!(restore_points(), 1);
+
+    report_full_disk(&trio, leader).await;
+    trio.node(leader).snapshot().await.unwrap();
+    assert_eq!(restore_points(), 2);
+    // The disk is still full.
+    trio.node(leader).snapshot().await.unwrap();
+    assert_eq!(restore_points(), 0);
+
+    local.applied_state.forget_lack_of_snapshot_space();
+    drop(obstacle);
+    expect_equal_digests(&trio).await;
     trio.stop().await;
 }
 
@@ -120,9 +201,7 @@ async fn a_leader_that_lacks_space_keeps_no_log_for_a_transfer() {
     let is_purged = || local.log_store.wal().purged().is_some_and(|purged| purged.index >= covered);
     assert!(!is_purged());
 
-    trio.set_through(&[leader], "full").await;
-    let meta = local.applied_state.view().unwrap().meta;
-    assert!(local.applied_state.store_received(&meta, |_| Err(io::ErrorKind::StorageFull.into())).is_err());
+    report_full_disk(&trio, leader).await;
     local.applied_state.snapshot_due.notify_one();
     until("the log is purged", || is_purged().then_some(())).await;
 

@@ -13,6 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use vaylix_engine::StorageError;
+use vaylix_engine::snapshot::Retention;
 use vaylix_engine::wal::{self, SyncPolicy};
 use vaylix_proto::{Command, Reply, SetOptions};
 
@@ -69,6 +70,7 @@ pub(super) struct Trio {
     replaced: Vec<TempDir>,
     timing: [Timing; NODES],
     wal: wal::Config,
+    pitr: Retention,
 }
 
 impl Drop for Trio {
@@ -139,15 +141,21 @@ impl Trio {
 
     /// Like [`start`](Self::start), with this configuration of the logs.
     pub(super) async fn start_on(timing: [Timing; NODES], wal: wal::Config) -> Self {
-        Self::bootstrap(timing, wal, Duration::ZERO).await
+        Self::bootstrap(timing, wal, Retention::NONE, Duration::ZERO).await
+    }
+
+    /// Like [`start`](Self::start), with nodes that keep all their restore points.
+    pub(super) async fn start_with_pitr(timing: [Timing; NODES]) -> Self {
+        let pitr = Retention { age_ms: 3_600_000, bytes: 1 << 30 };
+        Self::bootstrap(timing, wal::Config::default(), pitr, Duration::ZERO).await
     }
 
     /// Like [`start`](Self::start), with this [`delay`](Self::delay) from the first message on.
     pub(super) async fn start_distant(timing: [Timing; NODES], delay: Duration) -> Self {
-        Self::bootstrap(timing, wal::Config::default(), delay).await
+        Self::bootstrap(timing, wal::Config::default(), Retention::NONE, delay).await
     }
 
-    async fn bootstrap(timing: [Timing; NODES], wal: wal::Config, delay: Duration) -> Self {
+    async fn bootstrap(timing: [Timing; NODES], wal: wal::Config, pitr: Retention, delay: Duration) -> Self {
         // Raise the limit on open files: the nodes of all parallel tests share this process.
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
@@ -155,7 +163,8 @@ impl Trio {
         let wal = wal::Config { sync: SyncPolicy::Buffered, prezero: false, ..wal };
         let network = Arc::new(TestNetwork::default());
         let dirs = (0..NODES).map(|_| TempDir::new().unwrap()).collect();
-        let mut trio = Self { network, nodes: vec![None; NODES], dirs, replaced: Vec::new(), timing, wal };
+        let mut trio =
+            Self { network, nodes: vec![None; NODES], dirs, replaced: Vec::new(), timing, wal, pitr };
         trio.delay(delay);
         for node in 0..NODES {
             trio.start_node(node).await;
@@ -359,6 +368,7 @@ impl Trio {
         };
         let config = Config {
             timing: self.timing[own],
+            pitr: self.pitr,
             wal: wal::Config { on_fatal: Arc::new(on_fatal), ..self.wal.clone() },
             cluster: Some(ClusterConfig {
                 joins: false,

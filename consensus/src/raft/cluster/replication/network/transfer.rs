@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use openraft::error::StreamingError;
 use openraft::raft::SnapshotResponse;
 use openraft::{LogId, Snapshot, Vote};
 
@@ -63,9 +64,20 @@ impl PeerReplicator {
                 self.append_state.lock().record_ack(vote, last)
             }
             (Ok(_), _) => self.applied_state.drop_outgoing_snapshot(),
-            (Err(_), _) => {}
+            // The transfer resumes when the peer responds again.
+            (Err(StreamingError::Unreachable(_)), _) => {}
+            (Err(_), _) => self.abandon_transfer(),
         }
         sent
+    }
+
+    /// The next transfer starts from its first byte, so nothing speaks for the old view and the log after it.
+    fn abandon_transfer(&self) {
+        let sent = &self.applied_state.sent_snapshots;
+        sent.forget(&self.peer);
+        if !sent.is_view_needed() {
+            self.applied_state.drop_outgoing_snapshot();
+        }
     }
 
     fn begin_transfer(&self, vote: Vote<u64>, snapshot: Snapshot<TypeConfig>) -> Transfer {
