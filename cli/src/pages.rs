@@ -1,4 +1,4 @@
-//! Joins the pages of `range`. A page can end at any key, because of its size or for lack of memory on the server.
+//! Completes the commands that the server executes in parts: `range` and `delrange`.
 
 use vaylix_proto::{Command, RangeOutput, Reply, Text};
 
@@ -12,9 +12,36 @@ const AFTER_SLOT: usize = 1;
 /// The slots of a key with its value and attributes.
 const ENTRY_SLOTS: usize = 6;
 
-/// The answer to a command. For `range` it has all keys up to the limit, and the revision of the first page. If a
-/// later page fails, the answer is that failure.
+/// The most keys that the server deletes for one request.
+const DELETED_KEYS_MAX: u64 = 10_000;
+
+/// The answer to a command, for all its parts. If a later part fails, the answer is that failure.
 pub(crate) fn whole_answer(
+    command: &Command,
+    mut send: impl FnMut(&Command) -> Result<Answer, Error>,
+) -> Result<Answer, Error> {
+    match command {
+        Command::DelRange { limit: 0, .. } => delete_all(|| send(command)),
+        _ => join_pages(command, send),
+    }
+}
+
+fn delete_all(mut delete_part: impl FnMut() -> Result<Answer, Error>) -> Result<Answer, Error> {
+    let mut earlier = 0;
+    loop {
+        let mut answer = delete_part()?;
+        let Answer::Received { reply: Ok(Reply::Count(count)), .. } = &mut answer else { return Ok(answer) };
+        if *count < DELETED_KEYS_MAX {
+            *count += earlier;
+            return Ok(answer);
+        }
+        earlier += *count;
+    }
+}
+
+/// For `range`, the answer has all keys up to the limit, and the revision of the first page. A page can end at any key,
+/// because of its size or for lack of memory on the server.
+fn join_pages(
     command: &Command,
     mut send: impl FnMut(&Command) -> Result<Answer, Error>,
 ) -> Result<Answer, Error> {
@@ -88,6 +115,24 @@ mod tests {
         for output in [RangeOutput::Keys, RangeOutput::Entries] {
             assert_eq!(range(output, 0, ""), Ok(page(output, None, &["a", "b", "c"])));
             assert_eq!(range(output, 2, ""), Ok(page(output, Some("b"), &["a", "b"])));
+        }
+    }
+
+    #[test]
+    fn delrange_deletes_all_keys_unless_it_has_a_limit() {
+        for (limit, expected) in [(0, 20_001), (10_000, 10_000)] {
+            let mut left: u64 = 20_001;
+            let send = |_: &Command| {
+                let count = left.min(10_000);
+                left -= count;
+                Ok(Answer::Received { reply: Ok(Reply::Count(count)), is_queued: false })
+            };
+            let command = Command::DelRange { pattern: "*".into(), limit };
+            let Ok(Answer::Received { reply, .. }) = whole_answer(&command, send) else {
+                panic!("no answer")
+            };
+            assert_eq!(reply, Ok(Reply::Count(expected)));
+            assert_eq!(left, 20_001 - expected);
         }
     }
 
