@@ -1,7 +1,7 @@
 //! Whether the condition of a write has failed, so that the exit status must not be 0.
 
 use vaylix_proto::table::Class;
-use vaylix_proto::{Command, Condition, Reply, SetOptions};
+use vaylix_proto::{Command, Compare, Condition, Operand, Relation, Reply};
 
 /// Whether the reply says that the command has not written. The `false` of a read is an answer, not a failure.
 pub(crate) fn has_failed(command: &Command, reply: &Reply) -> bool {
@@ -19,13 +19,18 @@ pub(crate) fn has_failed(command: &Command, reply: &Reply) -> bool {
     }
 }
 
-/// Whether the reply may be the same whether or not the command writes.
-pub(crate) fn is_hidden(command: &Command) -> bool {
-    match command {
-        Command::Set { options, .. } | Command::SetLease { options, .. } => {
-            matches!(options, SetOptions { return_previous: true, if_version: Some(_), .. })
+/// The condition of a command whose reply may be the same whether or not it writes.
+pub(crate) fn hidden(command: &Command) -> Option<Compare> {
+    let (key, operand) = match command {
+        Command::Set { key, options, .. } | Command::SetLease { key, options, .. }
+            if options.return_previous =>
+        {
+            (key, Operand::Version(options.if_version?))
         }
-        Command::SetIf { options, .. } => options.return_previous,
-        _ => false,
-    }
+        Command::SetIf { key, revision, options, .. } if options.return_previous => {
+            (key, Operand::Modified(*revision))
+        }
+        _ => return None,
+    };
+    Some(Compare { key: key.clone(), relation: Relation::Equal, operand })
 }

@@ -225,7 +225,10 @@ fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, E
         let event = input::next_line(&mut input)?;
         let commands = match &event {
             Event::Line(line) if joiner.is_open() => joiner.push(line),
-            Event::Line(line) => joiner.push(line.trim_start_matches('\u{feff}')),
+            Event::Line(line) => match line.trim_start_matches('\u{feff}') {
+                comment if comment.trim_start().starts_with('#') => Vec::new(),
+                line => joiner.push(line),
+            },
             // A document that lacks a line must not be written.
             _ => Vec::from_iter(joiner.finish()),
         };

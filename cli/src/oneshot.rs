@@ -33,7 +33,7 @@ use crate::tasks::watching::Subject;
 use crate::tasks::words::{Task, is_task_only};
 
 /// No server can be reached.
-const UNREACHABLE: u8 = 3;
+pub(crate) const UNREACHABLE: u8 = 3;
 /// A change was sent, and its answer is lost.
 const OUTCOME_UNKNOWN: u8 = 4;
 /// The command is not understood.
@@ -216,7 +216,7 @@ impl Invocation<'_> {
     }
 
     fn execute(&self, command: &Command, settings: Settings) -> Result<ExitCode, Error> {
-        if !self.has_separator && condition::is_hidden(command) {
+        if !self.has_separator && condition::hidden(command).is_some() {
             return self.refuse_usage(
                 "with get, the response does not say whether the version or revision matched: remove get, or \
                  put -- before the command",

@@ -173,12 +173,18 @@ impl Session {
             }
             self.skipped_transaction = None;
         }
-        // A comment is reported as an unknown command, but the transaction is complete without it.
-        let is_comment = ["#", "//", "--", ";"].iter().any(|mark| line.trim_start().starts_with(mark));
+        // These comments are reported as unknown commands, but the transaction is complete without them.
+        let is_comment = ["//", "--", ";"].iter().any(|mark| line.trim_start().starts_with(mark));
         let is_multi = line.split_whitespace().next().is_some_and(|word| word.eq_ignore_ascii_case("multi"));
         let in_transaction = self.in_transaction();
         self.last_refusal = None;
-        let outcome = self.run(line)?;
+        let outcome = if let Ok(Line::Command(command)) = text::parse_line(line.trim())
+            && let Some(compare) = condition::hidden(&command)
+        {
+            self.execute_with_hidden_condition(&command, compare)?
+        } else {
+            self.run(line)?
+        };
         let is_rejected = outcome == Outcome::Refused && self.last_refusal.is_none() && !is_comment;
         if is_rejected {
             self.abort_multi();
@@ -269,10 +275,43 @@ impl Session {
                 .refuse(Code::TransactionAborted, "transaction aborted: one of its lines was rejected");
         }
         let answer = self.call(command)?;
+        self.report(command, &answer)
+    }
+
+    /// Sends the command as a transaction, whose reply also says whether the condition holds.
+    fn execute_with_hidden_condition(
+        &mut self,
+        command: &Command,
+        compare: Compare,
+    ) -> Result<Outcome, Error> {
+        if self.draft.is_some() || self.in_transaction() {
+            if let Some(draft) = &mut self.draft {
+                draft.is_aborted = true;
+            }
+            let message = "with get, a transaction does not say whether the version or revision matched: read the \
+                           key in a line of its own";
+            return self.refuse(Code::InvalidCommandOption, message);
+        }
+
+        let otherwise = vec![Command::Get { key: compare.key.clone() }];
+        let txn = Command::Txn { compares: vec![compare], then: vec![command.clone()], otherwise };
+        let answer = self.call(&txn)?;
+        if let Answer::Received { reply: Ok(Reply::Exec(replies)), .. } = &answer
+            && let [Reply::Bool(has_held), previous] = &replies[..]
+        {
+            let answer = Answer::Received { reply: Ok(previous.clone()), is_queued: false };
+            let outcome = self.report(command, &answer)?;
+            return Ok(if *has_held { outcome } else { Outcome::ConditionFailed });
+        }
+        self.report(&txn, &answer)
+    }
+
+    /// Prints the answer to a command.
+    fn report(&mut self, command: &Command, answer: &Answer) -> Result<Outcome, Error> {
         self.last_refusal = answer.refusal();
-        print(&self.renderer.show(command, &answer))?;
-        self.renderer.warning(command, &answer).map_or(Ok(()), |warning| warn("client.command", &warning))?;
-        Ok(self.outcome_of(command, &answer))
+        print(&self.renderer.show(command, answer))?;
+        self.renderer.warning(command, answer).map_or(Ok(()), |warning| warn("client.command", &warning))?;
+        Ok(self.outcome_of(command, answer))
     }
 
     /// The outcome of a command, where `exec` answers for the commands that were queued.

@@ -11,6 +11,7 @@ use vaylix_client::{Cause, Entry, Error, Event, Options, ResyncReason, Value, Wa
 use vaylix_proto::Text;
 use vaylix_proto::watch::Causes;
 
+use crate::tasks::outage::Outage;
 use crate::tasks::watching::Subject;
 
 /// The cause of a key that was there when the watch began.
@@ -51,6 +52,7 @@ pub(crate) type Told = (Notice, Option<String>);
 pub(crate) struct Changes {
     watch: Watch,
     known: Known,
+    outage: Outage,
     token: Option<String>,
 }
 
@@ -71,7 +73,8 @@ impl Changes {
         // After a token the client does not know the state. If it comes all the same, each key of it may be news.
         let shows_state = shows_state || after.is_some();
         let known = Known { causes: options.causes, shows_state, ..Known::default() };
-        Ok(Self { watch, known, token: after.as_ref().map(Text::to_string) })
+        let outage = Outage::new("client.watch", "waiting for a server");
+        Ok(Self { watch, known, outage, token: after.as_ref().map(Text::to_string) })
     }
 
     /// Waits for the next notices. Dropping the future loses none.
@@ -80,7 +83,7 @@ impl Changes {
     /// Why the watch has ended: waiting does not mend it.
     pub(crate) async fn next(&mut self) -> Result<Vec<Told>, Error> {
         loop {
-            let events = self.watch.next_together().await?;
+            let events = self.next_events().await?;
             let mut notices = Vec::new();
             for event in events {
                 self.known.take(event, &mut notices);
@@ -90,6 +93,24 @@ impl Changes {
             if let Some(last) = notices.pop() {
                 let earlier = notices.into_iter().map(|notice| (notice, before.clone()));
                 return Ok(earlier.chain([(last, self.token.clone())]).collect());
+            }
+        }
+    }
+
+    /// Waits for the next events that belong together, and reports if no server serves the watch meanwhile.
+    async fn next_events(&mut self) -> Result<Vec<Event>, Error> {
+        loop {
+            let is_served = self.watch.is_connected();
+            let events = tokio::select! {
+                biased;
+                events = self.watch.next_step() => events?,
+                never = self.outage.last(), if !is_served => never,
+            };
+            if self.watch.is_connected() {
+                self.outage.end();
+            }
+            if !events.is_empty() {
+                return Ok(events);
             }
         }
     }

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use vaylix_client::{Client, ErrorKind, Lock, Options};
 
 use crate::error::TaskError;
+use crate::oneshot::UNREACHABLE;
 use crate::output::{print_error, warn};
 use crate::tasks::family::{ADOPTS, Family};
 use crate::tasks::guard::{self, Guard, INTERRUPTED};
@@ -18,7 +19,7 @@ use crate::tasks::program::{
     Program, Signals, catch_suspensions, exited, status_after, status_of, status_of_failed_start,
 };
 
-/// The exit status when the wait is over: `EX_TEMPFAIL` of `sysexits.h`.
+/// The exit status when another client still has the lock after the wait: `EX_TEMPFAIL` of `sysexits.h`.
 const NOT_TAKEN: u8 = 75;
 
 /// How often the holder looks whether its guard is still there.
@@ -54,6 +55,14 @@ pub(crate) struct Job {
     pub(crate) program: Vec<String>,
 }
 
+/// Why the client does not have the lock when the wait is over.
+enum Miss {
+    /// Another client has it.
+    Held,
+    /// No server grants it, as without a quorum or in maintenance mode.
+    Unavailable,
+}
+
 /// Why the holder stops looking after the program.
 enum End {
     /// The program and all that it has started have ended.
@@ -77,12 +86,9 @@ impl Job {
             signal = signals.next_ending() => return Ok(status_after(signal)),
             () = async { while !guard.is_gone() { sleep(TICK).await } } => return Ok(exited(1)),
         };
-        let Some(lock) = lock else {
-            print_error(&format!(
-                "timed out waiting for the lock {}: the program was not started",
-                self.name
-            ))?;
-            return Ok(exited(NOT_TAKEN));
+        let lock = match lock {
+            Ok(lock) => lock,
+            Err(miss) => return Ok(self.give_up(&miss)?),
         };
         // Until the holder has left the terminal, what suspends the job must not suspend the holder.
         let _suspensions = catch_suspensions()?;
@@ -102,13 +108,25 @@ impl Job {
         Ok(status)
     }
 
-    /// The lock; none when the wait is over.
-    async fn take(&self, options: Options) -> Result<Option<Lock>, TaskError> {
+    fn give_up(&self, miss: &Miss) -> io::Result<ExitStatus> {
+        let name = &self.name;
+        let (reason, status) = match miss {
+            Miss::Held => (format!("timed out waiting for the lock {name}"), NOT_TAKEN),
+            Miss::Unavailable => (
+                format!("no server grants the lock {name}, as without a quorum or in maintenance mode"),
+                UNREACHABLE,
+            ),
+        };
+        print_error(&format!("{reason}: the program was not started"))?;
+        Ok(exited(status))
+    }
+
+    async fn take(&self, options: Options) -> Result<Result<Lock, Miss>, TaskError> {
         let client = options.connect().await?;
         tokio::select! {
             biased;
-            lock = self.queue(&client) => lock.map(Some),
-            () = self.wait_is_over(&client) => Ok(None),
+            lock = self.queue(&client) => lock.map(Ok),
+            miss = self.wait_is_over(&client) => Ok(Err(miss)),
         }
     }
 
@@ -127,19 +145,26 @@ impl Job {
 
     /// Returns after the time of `--wait`, but not while the lock is free: taking it needs some time too. One
     /// look could find the key that this client has just got, before the answer that says so.
-    async fn wait_is_over(&self, client: &Client) {
+    async fn wait_is_over(&self, client: &Client) -> Miss {
         let Some(wait) = self.wait else { return std::future::pending().await };
         sleep(wait).await;
+
+        let mut times_taken = 0;
         let looks = async {
-            let mut times_taken = 0;
             while times_taken < 2 {
-                let is_free = matches!(timeout(LOOK_MAX, client.entry(&self.name)).await, Ok(Ok(None)));
-                times_taken = if is_free { 0 } else { times_taken + 1 };
+                match timeout(LOOK_MAX, client.entry(&self.name)).await {
+                    Ok(Ok(None)) => times_taken = 0,
+                    Ok(Ok(Some(_))) => times_taken += 1,
+                    // A login that may only write the key cannot learn more.
+                    Ok(Err(error)) if error.kind() == ErrorKind::Denied => times_taken += 1,
+                    Ok(Err(_)) | Err(_) => {}
+                }
                 sleep(TICK).await;
             }
         };
         // A free lock may be impossible to take, as in maintenance mode.
         timeout(2 * LOOK_MAX, looks).await.unwrap_or(());
+        if times_taken > 0 { Miss::Held } else { Miss::Unavailable }
     }
 
     fn start(&self, lock: &Lock) -> io::Result<Program> {

@@ -5,6 +5,7 @@ mod configuration;
 mod family;
 pub(crate) mod guard;
 pub(crate) mod locking;
+mod outage;
 pub(crate) mod program;
 pub(crate) mod watching;
 pub(crate) mod words;

@@ -74,7 +74,8 @@ struct WatchWords {
                   sends SIGTERM when 10% of the TTL remains, and SIGKILL when 5% remains. If the client \
                   itself is killed, a watchdog process terminates the program in the same way.\n\n\
                   The client returns the program's exit status, or one of the following:\n  \
-                  75     The --wait timeout expired\n  \
+                  3      No server is reachable, or none granted the lock within --wait\n  \
+                  75     Another client still holds the lock after --wait\n  \
                   126    The program cannot be executed\n  \
                   127    The program was not found\n  \
                   128+N  The program was terminated by signal N\n\n\

@@ -100,7 +100,6 @@ fn an_unknown_word_does_not_swallow_the_rest() {
         &format!(
             "{STARTUP}OK\none\n\
              [CMD-002] Unknown Command: unknown command: bogus\n\
-             [CMD-002] Unknown Command: unknown command: #\n\
              [CMD-008] Unterminated Quoted String: unterminated quoted string starting at byte 6\n\
              ERROR [SRV-017] Permission Denied: permission denied\n\
              two\n{END}"

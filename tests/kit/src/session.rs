@@ -78,10 +78,10 @@ impl Session {
     }
 
     /// Collects output up to a marker: the client's own error for an invalid line, whose text appears nowhere else and
-    /// which needs no answer of the server. It is a comment, because any other invalid line aborts an open `multi`.
+    /// which needs no answer of the server. It looks like a comment, because any other invalid line aborts an open `multi`.
     fn read_to_marker(&mut self) -> Result<Answer> {
         self.markers += 1;
-        let marker = format!("#mark{}", self.markers);
+        let marker = format!("//mark{}", self.markers);
         self.write(&marker)?;
         let marker = format!("[CMD-002] Unknown Command: unknown command: {marker}");
         let mut lines = Vec::new();

@@ -264,9 +264,10 @@ fn without_a_quorum_the_client_reads_keys_only_with_local_consistency() {
     let get = |nodes: &[usize]| client(&cluster, nodes, &["get", "k"]);
     let explicit = client(&cluster, &followers, &["--consistency", "linearizable", "get", "k"]);
     let users = client(&cluster, &followers, &["show", "users"]);
+    let local = client(&cluster, &[former], &["--consistency", "local", "get", "k"]);
     // Each case waits for the client's timeout, so they run at the same time.
     std::thread::scope(|scope| {
-        for command in [get(&[follower]), get(&[former, follower]), get(&[former]), explicit, users] {
+        for command in [get(&[follower]), get(&[former, follower]), get(&[former]), local, explicit, users] {
             scope.spawn(|| {
                 let read = outcome(command);
                 assert!(read.status != 0 && read.stdout.is_empty(), "{read:?}");
@@ -279,6 +280,24 @@ fn without_a_quorum_the_client_reads_keys_only_with_local_consistency() {
         );
         outcome(client(&cluster, &followers, &["maintenance", "status"])).ok();
     });
+}
+
+#[test]
+fn without_a_quorum_lock_fails_and_watch_and_run_say_that_they_wait() {
+    let cluster = Cluster::start_with_proxies(3, &SLOW_ELECTIONS);
+    cluster.set("app/k", b"old");
+    let former = cluster.leader();
+    cluster.network().set_between_nodes(Link::Reset);
+    let start = |words: &[&str]| Process::spawn(client(&cluster, &[former], words)).unwrap();
+    let watch = start(&["watch", "app/*"]);
+    let run = start(&["run", "--prefix", "app/", "--", "true"]);
+
+    outcome(client(&cluster, &[former], &["lock", "job", "--wait", "0", "--", "true"]))
+        .fails(3, &["no server grants the lock job"]);
+    for (process, consequence) in [(watch, "waiting for a server"), (run, "waiting for the keys")] {
+        let line = process.next_line().unwrap().unwrap();
+        assert!(line.contains(consequence) && line.contains("without a quorum"), "{line}");
+    }
 }
 
 #[test]

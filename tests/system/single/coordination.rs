@@ -279,6 +279,14 @@ fn a_lock_is_kept_until_all_descendants_have_ended() {
 }
 
 #[test]
+fn a_free_lock_that_is_not_granted_does_not_count_as_held() {
+    let server = Server::start(&[]).unwrap();
+    assert_eq!(call(&server, &Command::MaintenanceOn), Reply::Ok);
+    let (output, status) = run(client(&server, &["lock", "job", "--wait", "0", "--", "true"]));
+    assert!(status == Some(3) && output.contains("no server grants the lock job"), "{status:?} {output}");
+}
+
+#[test]
 fn a_script_needs_no_line_with_its_shell() {
     let server = Server::start(&[]).unwrap();
     let script = tempfile::NamedTempFile::new().unwrap().into_temp_path();

@@ -202,6 +202,43 @@ fn a_script_has_status_0_only_if_all_of_it_succeeds() {
 }
 
 #[test]
+fn a_script_knows_whether_a_write_with_get_has_met_its_version_or_revision() {
+    let server = Server::start(&[]).unwrap();
+    client(&server, "set k first", b"");
+    for (line, status, shown) in [
+        ("set k test if version 99 get", 1, "\"first\""),
+        ("set k test if revision 99 get", 1, "\"first\""),
+        ("set k test if revision 0 get", 1, "\"first\""),
+        ("set gone test if version 0 get", 1, "not_found"),
+        ("set gone test if revision 99 get", 1, "not_found"),
+        ("multi\nset k test if version 99 get\nexec", 1, "CMD-005"),
+        ("txn\nset k test if revision 99 get\ncommit", 1, "CMD-005"),
+        ("set k second if version 1 get", 0, "\"first\""),
+        ("set new 1 if revision 0 get", 0, "not_found"),
+    ] {
+        let script = format!("{line}\nincr runs\n");
+        let (output, found) = client(&server, "--exit-on-error --json", script.as_bytes());
+        assert!(found == status && output.contains(shown), "{line}: {found} {output}");
+    }
+
+    let script = "multi\nset k test if version 2 get\nset half 1\nexec\n\
+                  txn\nset k test if version 2 get\nset half 1\ncommit\n";
+    let (output, status) = client(&server, "", script.as_bytes());
+    assert_eq!((output.matches("SRV-100").count(), status), (2, 1), "{output}");
+    assert_eq!(client(&server, "list", b"").0, "k=second, new=1, runs=2\n");
+}
+
+#[test]
+fn a_script_skips_lines_that_begin_with_a_hash() {
+    let server = Server::start(&[]).unwrap();
+    let script = "\u{feff}#!/usr/bin/env vaylix-client\n  # it's a note\n#set old {\nset a #1\n\
+                  multi\n# a note\nset b 2\nexec\ntxn\n# a note\nset c 3\ncommit\n";
+    let (output, status) = client(&server, "--exit-on-error", script.as_bytes());
+    assert_eq!(status, 0, "{output}");
+    assert_eq!(client(&server, "list", b"").0, "a=#1, b=2, c=3\n");
+}
+
+#[test]
 fn any_rejected_line_aborts_the_transaction_of_a_script() {
     let server = Server::start(&[]).unwrap();
     let mut script = b"set old 1\n".to_vec();

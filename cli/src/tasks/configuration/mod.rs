@@ -20,11 +20,11 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Warns on standard error. A closed standard error must not end the service that the client looks after.
-fn tell_problem(target: &str, message: &str) {
+pub(super) fn tell_problem(target: &str, message: &str) {
     drop(warn(target, &Escape::All.apply(message)));
 }
 
 /// As [`tell_problem`], for what has succeeded.
-fn tell(target: &str, message: &str) {
+pub(super) fn tell(target: &str, message: &str) {
     drop(Log::Stderr.info(target, &Escape::All.apply(message)));
 }

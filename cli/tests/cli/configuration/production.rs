@@ -65,7 +65,7 @@ fn a_revision_that_an_outage_cuts_counts_only_when_it_is_whole() {
     let large = "2".repeat(40_000);
     allowance.store(60_000, Ordering::SeqCst);
     set(&mut connection, &[("app/certificate", &large), ("other/key", &large)]);
-    await_line(&client, "out is unchanged: all servers are unreachable");
+    await_line(&client, "out is unchanged: the servers are unreachable");
     assert_eq!(folder.read("log").unwrap(), "11 ");
     allowance.store(usize::MAX, Ordering::SeqCst);
     await_line(&client, "a server is reachable again");

@@ -4,7 +4,6 @@
 
 mod cache;
 mod layer;
-mod outage;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -20,11 +19,11 @@ use vaylix_client::{Client, ErrorKind, Options, Value};
 use vaylix_proto::Command;
 
 pub(super) use self::cache::Cache;
-use self::outage::Outage;
 use self::watches::{Watches, is_stranded};
 use super::variables::Naming;
 use super::{PAUSE_MAX, PAUSE_MIN, tell_problem};
 use crate::error::TaskError;
+use crate::tasks::outage::Outage;
 
 /// How long the client waits for the first state. A server gives the transfer of a state as long.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -118,7 +117,6 @@ impl Snapshot {
 }
 
 /// How a command speaks of keys that do not arrive.
-#[derive(Clone)]
 pub(super) struct Voice {
     pub(super) log: &'static str,
     /// What stays as it is then, as a clause.
@@ -155,7 +153,7 @@ impl Keys {
         let mut source = Source {
             client: client.clone(),
             prefixes: selection.prefixes.clone(),
-            outage: Outage::new(&voice),
+            outage: Outage::new(voice.log, "waiting for the keys"),
         };
         let (watches, first) = source.start(selection.wait, &mut copy, voice.log).await?;
         if let Some(cache) = cache
@@ -264,6 +262,7 @@ impl Source {
         mut requests: watch::Receiver<u64>,
         voice: Voice,
     ) {
+        self.outage.consequence.clone_from(&voice.consequence);
         let mut pause = PAUSE_MIN;
         let mut known = watches.as_ref().and_then(Watches::cluster);
         loop {

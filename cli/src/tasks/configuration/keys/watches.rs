@@ -15,7 +15,7 @@ use vaylix_proto::Code;
 
 use super::Snapshot;
 use super::layer::Layer;
-use super::outage::Outage;
+use crate::tasks::outage::Outage;
 
 /// Changes count after this time without a further one, so that a series of them causes one reload.
 const QUIET: Duration = Duration::from_millis(200);

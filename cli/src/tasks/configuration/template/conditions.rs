@@ -9,7 +9,11 @@ use super::operators::NOT_CACHED;
 /// The name of a filter and of a test. No template can write it.
 const CONDITION: &str = "#condition";
 
+/// The name of the filter that checks the `a` of `a or b` outside a condition.
+const ALTERNATIVE: &str = "#alternative";
+
 pub(super) fn add_to(environment: &mut Environment<'_>) {
+    environment.add_filter(ALTERNATIVE, |value: &Value| misuse::alternative(value).map(|()| value.clone()));
     environment.add_filter(CONDITION, as_condition);
     environment.add_test(CONDITION, |value: &Value| Ok::<_, Error>(as_condition(value)?.is_true()));
 }
@@ -30,6 +34,16 @@ pub(super) fn steps<'a>(all: &Instructions<'a>, address: u32) -> Option<Vec<Inst
     let instruction = all.get(address)?;
     if is_condition(all, address) {
         return Some(vec![Instruction::ApplyFilter(CONDITION, Some(1), NOT_CACHED), instruction.clone()]);
+    }
+
+    if let Instruction::JumpIfTrueOrPop(end) = *instruction {
+        // A constant after `or` can only be meant as a default.
+        let is_default =
+            end == address + 2 && matches!(all.get(address + 1), Some(Instruction::LoadConst(_)));
+        if is_default {
+            return None;
+        }
+        return Some(vec![Instruction::ApplyFilter(ALTERNATIVE, Some(1), NOT_CACHED), instruction.clone()]);
     }
 
     // Without the name of a test, these filters take each item as a condition.

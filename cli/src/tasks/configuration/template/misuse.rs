@@ -22,6 +22,11 @@ enum Misuse {
     Switch,
     #[error("a string such as no or off is ambiguous in a condition: convert it with | bool, or write != ''")]
     AmbiguousCondition,
+    #[error(
+        "a string such as false or 0 is ambiguous before or: write a | bool or b | bool for a boolean, or \
+         a | default(b, true) for a default"
+    )]
+    AmbiguousAlternative,
 }
 
 impl From<Misuse> for Error {
@@ -124,6 +129,12 @@ pub(super) fn condition(value: &Value) -> Result<(), Error> {
     let text = value.as_str().unwrap_or_default().trim();
     refuse_if(matches!(text, "[]" | "{}"), Misuse::Collection)?;
     refuse_if(["no", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)), Misuse::AmbiguousCondition)
+}
+
+/// `A or B` outside a condition. As a default it would keep a `false` or a `0`, and as logic it would not.
+pub(super) fn alternative(value: &Value) -> Result<(), Error> {
+    let is_off = value.as_str().is_some_and(|text| matches!(vaylix_settings::boolean(text), Ok(false)));
+    refuse_if(is_off || spelled_number(value) == Some(0.0), Misuse::AmbiguousAlternative)
 }
 
 /// `A == B`. A text equals no other kind of value.

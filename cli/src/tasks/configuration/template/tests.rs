@@ -161,6 +161,42 @@ fn false_and_0_are_false_in_a_condition() {
 }
 
 #[test]
+fn outside_a_condition_or_refuses_a_false_text_unless_a_constant_follows() {
+    for template in [
+        "{% set d = F or T %}{% if d %}on{% endif %}",
+        "{{ (F or T) | bool }}",
+        "{{ F or T or 'default' }}",
+        "{{ (T and F) or T }}",
+        "{{ F or 1 + T | length }}",
+    ] {
+        for value in ["keys.off", "keys.zero", "(keys.zero ~ '.0')", "('OFF' | lower)"] {
+            let template = template.replace('T', "keys['hosts/a']").replace('F', value);
+            let message = render(&format!("\n{template}")).unwrap_err();
+            assert!(message.starts_with("site.html:2: "), "{template}: {message}");
+            assert!(message.contains("a | bool or b | bool"), "{template}: {message}");
+        }
+    }
+}
+
+#[test]
+fn and_or_and_not_give_their_result_outside_a_condition() {
+    for (template, expected) in [
+        ("{{ F | bool or T | bool }} {{ F | default(T, true) }}", "true false"),
+        (
+            "{{ keys['db/host'] or 'localhost' }} {{ F[:0] or 'localhost' }} {{ F or 'x' }}",
+            "new localhost false",
+        ),
+        ("{{ keys['db/host'] or T }} {{ F[:0] or T }} {{ (T or F) | bool }}", "new 1 true"),
+        ("{{ (F and T) | bool }} {{ (T and F) | bool }} {{ (T and T) | bool }}", "false false true"),
+        ("{% set d = T and F %}{{ 1 if d else 2 }} {% set d = (F and T) or T %}{{ 1 if d else 2 }}", "2 1"),
+        ("{% set d = not F %}{{ d }} {{ not F or F }} {{ (F or T) and T }}", "true true 1"),
+    ] {
+        let template = template.replace('F', "keys.off").replace('T', "keys['hosts/a']");
+        assert_eq!(render(&template).as_deref(), Ok(expected), "{template}");
+    }
+}
+
+#[test]
 fn an_ambiguous_condition_asks_for_its_conversion() {
     for (value, conversion) in [("'NO'", "| bool"), ("'off'", "| bool"), ("keys.empty", "fromjson")] {
         let message = render(&format!("\n{{% if {value} %}}on{{% endif %}}")).unwrap_err();
