@@ -26,10 +26,10 @@ pub(crate) struct Member {
     /// neither write nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) founding_level: Option<u8>,
-    /// Whether this founding member bootstrapped its cluster without a founding file or a restore, so that the
-    /// cluster may be an accident. Release 0.19 ignores this field, and drops it when it changes the membership.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) may_be_accidental: bool,
+    /// When this founding member bootstrapped its cluster, if it did so without a founding file or a restore, so that
+    /// the cluster may be an accident. Release 0.19 ignores this field, and drops it when it changes the membership.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unattended_bootstrap_ms: Option<u64>,
     /// In a recovered cluster, the same on all members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) awaited: Option<Awaited>,

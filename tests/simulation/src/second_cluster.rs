@@ -73,13 +73,19 @@ impl Case {
         };
 
         match seed % CASE_COUNT {
-            0..=2 => Self {
+            0 | 1 => Self {
                 name: "accidental second clusters",
                 first: Cluster::new(&all, pick(rng, [founder_count, all.len()]), rng.bool()),
                 second: Cluster::new(minority, founder_count, false),
                 returning: majority.to_vec(),
                 must_second_stop: true,
             },
+            2 => harmless(
+                "lone servers beside a younger cluster",
+                Cluster::new(&all[..1], 1, false),
+                Cluster::new(&all[..3], 1, false),
+                &all[..1],
+            ),
             3 => harmless(
                 "second clusters with other members",
                 Cluster::new(&all[..3], 1, false),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use vaylix_proto::Command;
+use vaylix_proto::{Command, Dump, Reply};
 use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::wire::{self, Connection};
 use vaylix_testkit::{Server, binary, scratch, server};
@@ -102,7 +102,40 @@ fn a_restored_cluster_keeps_serving_at_the_address_of_a_member() {
     restore(&parent.path().join("0"), &copy);
     let restored = start(&copy, &options(&addresses, 0));
 
-    let _followers = start_followers(parent.path(), &addresses);
-    await_log(&restored, "another cluster has a member at the address of this node");
+    expect_to_keep_serving(&restored, parent.path(), &addresses);
+}
+
+/// Starts the followers of the cluster of three, whose leader then claims the address of `server`.
+fn expect_to_keep_serving(server: &Server, parent: &Path, addresses: &[SocketAddr]) {
+    let _followers = start_followers(parent, addresses);
+    await_log(server, "another cluster has a member at the address of this node");
+    until("a write", || wire::set(addresses[0], "k", b"later").ok());
+}
+
+#[test]
+fn a_cluster_into_which_a_backup_was_restored_keeps_serving() {
+    let parent = scratch::directory().unwrap();
+    let addresses = [free_port(), free_port(), free_port()];
+    create_real_cluster(parent.path(), &addresses);
+    let rebuilt = start(&parent.path().join("rebuilt"), &options(&addresses, 0));
     until("a write", || wire::set(addresses[0], "k", b"restored").ok());
+    let mut connection = Connection::login(addresses[0]).unwrap();
+    let Ok(Reply::Value(backup)) = connection.call(&Command::Backup).unwrap() else { panic!("no backup") };
+    let backup = String::from_utf8(backup.to_vec()).unwrap();
+    connection.call(&Command::Restore(Dump::Inline(backup.into()))).unwrap().unwrap();
+
+    expect_to_keep_serving(&rebuilt, parent.path(), &addresses);
+}
+
+#[test]
+fn a_lone_server_keeps_serving_beside_a_cluster_that_has_grown_in_its_absence() {
+    let parent = scratch::directory().unwrap();
+    let addresses = [free_port(), free_port(), free_port()];
+    let volume = parent.path().join("volume");
+    let lone = start(&volume, &options(&addresses, 0));
+    until("a write", || wire::set(addresses[0], "k", b"lone").ok());
+    drop(lone);
+    create_real_cluster(parent.path(), &addresses);
+
+    expect_to_keep_serving(&start(&volume, &options(&addresses, 0)), parent.path(), &addresses);
 }

@@ -385,7 +385,9 @@ impl Membership {
         others: &[(Seed, NodeInfo)],
         may_be_accidental: bool,
     ) -> ClusterResult {
-        let founder = |member, level| Member { founding_level: Some(level), may_be_accidental, ..member };
+        let unattended_bootstrap_ms = may_be_accidental.then(host::wall_ms);
+        let founder =
+            |member, level| Member { founding_level: Some(level), unattended_bootstrap_ms, ..member };
         let own = founder(self.local.as_member(), self.local.supported_level().get());
         let mut members = BTreeMap::from([(self.local.id(), own)]);
         for (seed, info) in others {

@@ -5,7 +5,9 @@
 //! stops for that claim only if all of this holds:
 //!
 //! - **Its cluster may be an accident**, as its founding members have recorded. A founding file, a restore and a
-//!   recovery all show an operator's intent.
+//!   recovery all show an operator's intent, and so does the later restore of a backup.
+//! - **It is the younger one, if both may be accidents.** A lone server that returns can find that an accident has
+//!   grown in its place. Clocks can thus prevent a stop, but never cause one.
 //! - **The claim lists all members of its cluster**, by name and address, **and a further node.** That cannot hold
 //!   in both directions, so two clusters never stop each other.
 //! - **That further node is not one of its seeds.** Otherwise the seeds could have bootstrapped the other cluster.
@@ -27,6 +29,9 @@ use crate::identity::ClusterId;
 use crate::raft::cluster::peers::Claim;
 use crate::recover::Listed;
 
+/// The base revision of a new cluster. Only a restore raises it.
+const FIRST_REVISION: u64 = 1;
+
 impl Membership {
     /// The claim of this leader's cluster.
     ///
@@ -40,6 +45,7 @@ impl Membership {
             cluster: self.local.log_store.identity().cluster,
             leader: self.local.config.name.clone(),
             members: self.places(),
+            unattended_bootstrap_ms: self.unattended_bootstrap_ms(),
         })
     }
 
@@ -51,7 +57,10 @@ impl Membership {
             return;
         }
 
-        let may_be_accidental = self.peers.members().iter().any(|listed| listed.member.may_be_accidental);
+        let is_younger = |own_ms| claim.unattended_bootstrap_ms.is_none_or(|claimed_ms| claimed_ms < own_ms);
+        let root = self.local.applied_state.reader().try_root();
+        let may_be_accidental = self.unattended_bootstrap_ms().is_some_and(is_younger)
+            && root.is_some_and(|root| root.base_revision() <= FIRST_REVISION);
         let is_outranked = outranks(&claim.members, &self.places(), &self.local.config.seeds)
             || has_fault!(state, AnyClusterStops);
         let must_stop = may_be_accidental && is_outranked && state.is_caught_up();
@@ -72,6 +81,10 @@ impl Membership {
             tracing::error!(%error, "cannot mark the data directory: do not start the node on it again");
         }
         refuse_data(&format!("SRV-030 {reason}"));
+    }
+
+    fn unattended_bootstrap_ms(&self) -> Option<u64> {
+        self.peers.members().iter().find_map(|listed| listed.member.unattended_bootstrap_ms)
     }
 
     /// The names and addresses of the members, each once.
@@ -95,10 +108,11 @@ fn reason_to_stop(claim: &Claim, marker: &Path) -> String {
     format!(
         "this node belongs to an accidental second cluster, which was bootstrapped on empty data directories. \
          The cluster {cluster}, led by {leader}, already has members with the same names and addresses. The data \
-         directory is kept. To save its writes, copy it with `vaylix pitr restore`, start a standalone server on \
-         the copy, and run `vaylixctl backup save`. To rejoin, mount the original volume, or move the data \
-         directory aside and start the node with --cluster-peers {peers}. To keep this cluster instead, stop \
-         the nodes of the other one, and delete {marker}",
+         directory is kept. To save its writes, copy it with `vaylix pitr restore --to-sequence` and the newest \
+         sequence of `vaylix pitr inspect`, start a standalone server on the copy, and run `vaylixctl backup save`. \
+         To rejoin, mount the original volume, or move the data directory aside and start the node with \
+         --cluster-peers {peers}. To keep this cluster instead, stop the nodes of the other one, and delete \
+         {marker}",
         cluster = claim.cluster.short(),
         leader = claim.leader,
         peers = peers.join(","),

@@ -61,6 +61,8 @@ pub(crate) struct Claim {
     /// The name of the leader.
     pub(crate) leader: String,
     pub(crate) members: Vec<Seed>,
+    /// When the cluster was bootstrapped, if it may be an accident itself.
+    pub(crate) unattended_bootstrap_ms: Option<u64>,
 }
 
 /// What a node that cannot start knows of itself.
