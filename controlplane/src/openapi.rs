@@ -431,7 +431,7 @@ mod tests {
         assert_eq!(
             names("/v1/keys", "get").join(" "),
             "after atRevision atTimeMs binaryKeys contains count delimiters details glob only pageSize pageToken \
-             prefix preview reveal skipGaps valueContains values"
+             prefix preview reveal skipGaps valueContains values stale"
         );
         assert_eq!(
             names("/v1/keys/{key}", "delete"),

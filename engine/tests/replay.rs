@@ -24,10 +24,11 @@ const BATCH: u8 = 1;
 
 /// The operations that no recorded log can have. One of a new feature level stands here until its release is
 /// recorded.
-const NEVER_RECORDED: [&str; 3] = [
-    // Feature level 6.
-    "Op::IC", "Op::RV", // Every release writes `ExecWithin` instead of `Exec`.
-    "Op::X",
+const NEVER_RECORDED: [&str; 4] = [
+    "Op::IC", // Feature level 6.
+    "Op::LD", // Feature level 9.
+    "Op::RV", // Feature level 6.
+    "Op::X",  // Every release writes `ExecWithin` instead of `Exec`.
 ];
 
 fn data(name: &str) -> PathBuf {

@@ -763,13 +763,23 @@ impl<'a> Planner<'a> {
 
     /// The warning for changes that end a pause: that of an undone revision, or one that came from a file.
     fn ended_pauses(&self, changes: &[(&[u8], Content<'_>)]) -> Option<String> {
-        let ends_pause = |(key, content): &&(&[u8], Content<'_>)| {
+        let mut ended = Vec::new();
+        let mut changed = Vec::new();
+        for (key, content) in changes {
             let served =
                 |content: Content<'_>| pauses::paused_value(pauses::flag_name(self.root, key)?, content?.0);
-            served(self.present(key)).is_some_and(|before| served(*content) != Some(before))
-        };
-        let keys: Vec<_> = changes.iter().filter(ends_pause).map(|(key, _)| *key).collect();
-        named(&keys).map(|keys| format!("the plan ends the pause of {keys}"))
+            let Some(before) = served(self.present(key)) else { continue };
+            match served(*content) {
+                None => ended.push(*key),
+                Some(after) if after != before => changed.push(*key),
+                Some(_) => {}
+            }
+        }
+
+        let ended = named(&ended).map(|keys| format!("the plan ends the pause of {keys}"));
+        let changed = named(&changed).map(|keys| format!("the plan changes the paused value of {keys}"));
+        let warnings: Vec<_> = ended.into_iter().chain(changed).collect();
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
     /// Skips the flags whose pause would end. Returns the values that other flags get instead of the wanted ones.

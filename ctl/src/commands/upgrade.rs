@@ -135,7 +135,7 @@ mod tests {
             let members = vec![MemberRelease { supported_feature_level, ..Default::default() }];
             let upgrade =
                 UpgradeStatus { feature_level, next_feature_level, members, obstacle: String::new() };
-            text(&upgrade).contains("After you finalize:\n- a trust reset")
+            text(&upgrade).contains("After you finalize:\n- the restore of a backup")
         };
         assert!(names_additions(8, 9, 9) && names_additions(8, 8, 9));
         assert!(!names_additions(9, 9, 9) && !names_additions(8, 8, 8));

@@ -136,6 +136,14 @@ fn every_button_works_on_every_sample_flag() {
                         stored.as_bytes() != sample && stored.contains(expected),
                         "{control:?}: {stored}"
                     );
+                    // No plain write ends a pause.
+                    if control.label == "Switch" {
+                        node.call(
+                            "POST",
+                            "/v1/flags/delete",
+                            &format!(r#"{{"set":"shop","name":"{name}"}}"#),
+                        );
+                    }
                     node.set(&key, &sample);
                 }
                 open(browser, route, &format!("{scope} button"));

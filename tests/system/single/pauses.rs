@@ -219,6 +219,11 @@ fn an_undo_ends_only_the_pause_that_its_revision_has_made() {
     assert_eq!(value(&desk, "wallet"), "false");
     desk.run(&format!("key undo {present} --yes")).failed(0, "ends the pause of");
     assert_eq!(value(&desk, "wallet"), "true");
+
+    desk.run("flag pause wallet").ok();
+    let changed = revision("flag pause wallet --variant on --json");
+    desk.run(&format!("key undo {changed} --yes")).failed(0, "changes the paused value of");
+    assert_eq!(value(&desk, "wallet"), "false");
 }
 
 #[test]
