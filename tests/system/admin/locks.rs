@@ -54,7 +54,8 @@ fn a_broken_lock_goes_to_the_next_in_the_queue() {
     assert_eq!((&lock["key"], &lock["text"]), (&json!("jobs/nightly"), &json!(format!("of {first}"))));
     assert_eq!((number(&lock["lease"]["id"]), &lock["lease"]["owner"]), (first, &json!("vaylix")));
     assert_eq!((&lock["waiting"], number(&lock["waitingCount"])), (&json!([next.to_string()]), 1));
-    assert!((1..=TTL_MS).contains(&number(&lock["lease"]["leftMs"])), "{lock}");
+    // A new leader adds up to a tenth to the leases that it finds, which can include one that it has just granted.
+    assert!((1..=TTL_MS + TTL_MS / 10).contains(&number(&lock["lease"]["leftMs"])), "{lock}");
     let token = number(&lock["token"]);
     assert_eq!(number(&call(&server, "GET", "/v1/keys/jobs%2Fnightly", "").1["entry"]["lease"]), first);
 

@@ -35,7 +35,7 @@ Exit as an old copy | tests/system/cluster/false_alarms.rs | a_member_that_has_o
 Exit with other writes | consensus/src/raft/cluster/tests/false_alarms.rs | uncommitted_entries_of_another_leader_end_no_node
 Exit after a recovery | tests/system/cluster/recover/rehearsals.rs | a_recovered_copy_at_another_address_stops_no_node
 Exit after an interrupted recovery | tests/system/cluster/recover/crashes.rs | the_source_is_killed_after_quorum_loss
-Exit from an empty cluster | tests/system/cluster/membership.rs | an_empty_cluster_ends_when_a_member_of_the_earlier_one_returns_and_a_used_one_goes_on
+Exit from a [second cluster](clustering.md#an-accidental-second-cluster) | tests/system/cluster/second_cluster.rs | a_restored_cluster_keeps_serving_at_the_address_of_a_member
 ";
 
 #[test]
