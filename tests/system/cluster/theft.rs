@@ -135,6 +135,6 @@ fn sessions_and_exports_work_as_far_as_members_respond() {
     let export =
         ["key", "export", "--prefix", "shop/", "--replace", "--skip-secrets", "--to", file.to_str().unwrap()];
     // The present keys come from a watch, which a node without a leader soon refuses.
-    hosts[1].ctl(&[&export[..], &["--at", &revision]].concat()).unwrap();
+    hosts[1].ctl(&[&export[..], &["--stale", "--at", &revision]].concat()).unwrap();
     assert_eq!(hosts[1].text("shop.yaml"), "pool: 20\nk: ${K}\n");
 }
