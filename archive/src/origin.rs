@@ -77,15 +77,16 @@ impl NewCluster {
         let folder = archive.choose(request.cluster, "--restore-cluster")?;
         let own = self.unused.clone().map(|own| own.with_patience(Patience::Unlimited));
         own.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
-        let end = folder.held_after(request.at, &self.tracker)?;
+        let end = if request.restores_access {
+            ReadableEnd::default()
+        } else {
+            folder.held_after(request.at, &self.tracker)?
+        };
         let Rebuild { mut restored, raised_later, origin } = folder.rebuild(request.at, &self.tracker)?;
-        if !request.restores_access {
-            let access_ms = end.give_access(&mut restored.state);
-            if end.is_cut_short {
-                tracing::warn!("{}", ReadableEnd::loss(access_ms));
-            }
+        let access_ms = end.give_access(&mut restored.state);
+        if end.is_cut_short {
+            tracing::warn!("{}", ReadableEnd::loss(access_ms));
         }
-        end.give_locks(&mut restored.state);
         if own.is_some() && restored.cluster != folder.cluster {
             require_no_repetition(&archive, &restored)?;
         }
@@ -145,7 +146,7 @@ impl Folder {
             match folder.readable_end(tracker) {
                 Ok((end, is_broken)) => {
                     let time = shown_time(end.time_ms);
-                    tracing::info!(%cluster, time, "read the latest users and locks from the end of this cluster");
+                    tracing::info!(%cluster, time, "taking the users from the end of this cluster");
                     let held = Some(end.state.held());
                     return Ok(ReadableEnd { held, is_cut_short: is_cut_short || is_broken });
                 }

@@ -76,8 +76,8 @@ pub fn migrate(data_dir: &Path, kek: Option<Kek>) -> Result<Inspection, StorageE
     found.damage.take().map_or(Ok(found), Err)
 }
 
-/// Makes a new data directory with the state as it was. It gets the locks of the readable end of the source, and
-/// unless `restores_access` is set, its [access rules](vaylix_engine::state::StateView::keep_access).
+/// Makes a new data directory with the state as it was. Unless `restores_access` is set, it gets the
+/// [access rules](vaylix_engine::state::StateView::keep_access) of the readable end of the source.
 ///
 /// The new node is a cluster of one,
 /// with the keyring of the source. It has a new identity, so that no node takes it for the old one, and its log
@@ -97,15 +97,14 @@ pub fn restore(
 ) -> Result<Restored, StartError> {
     let (dir, keyring) = open(source, kek.clone(), LockMode::Shared)?;
     let target = pitr::Target::prepare(&dir, target)?;
-    let end = held::after(point, &dir, &keyring)?;
+    let end = if restores_access { None } else { Some(held::after(point, &dir, &keyring)?) };
     let mut rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
-    if !restores_access {
+    if let Some(end) = &end {
         let access_ms = end.give_access(&mut rebuilt.root);
         if end.is_cut_short || rebuilt.unneeded_damage.is_some() {
             tracing::warn!("{}", ReadableEnd::loss(access_ms));
         }
     }
-    end.give_locks(&mut rebuilt.root);
     let restored = Restored::of(&rebuilt);
     warn_of_findings(&rebuilt);
     match HardState::cluster(&dir, &keyring) {

@@ -2,13 +2,10 @@
 
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Reply};
-use vaylix_settings::timestamp::now_ms;
-use vaylix_testkit::outcome::outcome;
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set};
-use vaylix_testkit::{Server, binary, ctl, scratch};
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
+use vaylix_testkit::{Server, ctl};
 
-use crate::archive::Place;
 use crate::support::{Cluster, until};
 
 /// The TTL of a lease that does not end during a test.
@@ -39,13 +36,6 @@ fn ask_as_newcomer(server: &Server) -> String {
     let mut connection = log_in(server, DEFAULT_LOGIN);
     let lease = grant(&mut connection);
     ask(&mut connection, lease)
-}
-
-/// A time that includes all writes so far, and none after the return.
-fn moment() -> String {
-    let begun_ms = now_ms();
-    until("the clock advances", || (now_ms() > begun_ms + 2).then_some(()));
-    (begun_ms + 1).to_string()
 }
 
 #[test]
@@ -98,34 +88,5 @@ fn a_lock_stays_taken_when_a_restore_removes_its_user_or_the_permission() {
         let renewal = ann.call(&Command::RenewLease { lease: holder });
         assert!(!matches!(renewal, Ok(Ok(_))), "{renewal:?}");
         assert!(run("lock list").contains("anonymous"));
-    }
-}
-
-#[test]
-fn a_restore_to_an_earlier_time_keeps_the_later_locks() {
-    let place = Place::new();
-    let parent = scratch::directory().unwrap();
-    let source = parent.path().join("source");
-    let mut old = Server::start_in(&source, &place.flags()).unwrap();
-    set(old.address(), "k", b"good").unwrap();
-    ctl::run(&old, "archive flush").ok();
-    let at = moment();
-    assert!(ask_as_newcomer(&old).starts_with("token"));
-    ctl::run(&old, "archive flush").ok();
-    assert!(old.stop("TERM").unwrap().success());
-
-    for with_users in [false, true] {
-        let target = parent.path().join(format!("restored-{with_users}"));
-        let mut pitr = binary::SERVER.command().unwrap();
-        pitr.args(["pitr", "restore", "--to-timestamp-ms", &at]);
-        pitr.arg("--source-dir").arg(&source).arg("--target-dir").arg(&target);
-        pitr.args(with_users.then_some("--with-users"));
-        outcome(pitr).ok();
-        assert_eq!(ask_as_newcomer(&Server::start_in(&target, &[]).unwrap()), "place 1");
-
-        let [_, location, key_option, key] = place.flags();
-        let mut flags = vec!["--restore-from", location, key_option, key, "--restore-at", &at];
-        flags.extend(with_users.then_some("--restore-with-users"));
-        assert_eq!(ask_as_newcomer(&Server::start(&flags).unwrap()), "place 1");
     }
 }

@@ -88,23 +88,9 @@ fn check_recording(name: &str) {
 
     let expected = fs::read(home.path().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
-    let cases = expected["cases"].as_array().unwrap();
-    for case in cases {
-        check_case(home.path(), &with_later_locks(case, cases));
+    for case in expected["cases"].as_array().unwrap() {
+        check_case(home.path(), case);
     }
-}
-
-/// A restore of an earlier time also has the locks at the end of the archive, unlike in the recorded releases.
-fn with_later_locks(case: &Value, cases: &[Value]) -> Value {
-    let mut case = case.clone();
-    if case["server"].as_str().is_some_and(|options| options.contains("--restore-at")) {
-        let end = &cases.iter().find(|other| other["name"] == "the end of the archive").unwrap()["state"];
-        let keys = case["state"]["keys"].as_object_mut().unwrap();
-        for lock in end["locks"].as_object().unwrap().keys() {
-            keys.entry(lock).or_insert_with(|| end["keys"][lock].clone());
-        }
-    }
-    case
 }
 
 fn check_case(home: &Path, case: &Value) {

@@ -451,7 +451,7 @@ fn older_command_lines_mean_the_same() {
         (&["set", "watch", "lock"], ("OK\n", 0)),
         (&["mget", "lock", "watch"], ("--, lock\n", 0)),
         (&["--", "get", "nothing"], ("NOT_FOUND\n", 0)),
-        (&["set", "a", "1", "if", "lock", "lock", "5"], ("false\n", 0)),
+        (&["set", "a", "1", "if", "lock", "lock", "5"], ("false\n", 1)),
     ] {
         assert_eq!(run(client(&server, words)), (expected.0.to_owned(), Some(expected.1)), "{words:?}");
     }
