@@ -75,7 +75,8 @@ const BY_CODE = {
     "Nothing was changed. This operation must run on the leader. Open the leader's console, or make this node the leader.",
   "SRV-108": "Nothing was changed. Review the history of these keys before you try again.",
   "SRV-109": "Nothing was changed. Choose a later time.",
-  "SRV-110": "Nothing was written. If the flag is paused, turn it on first. Otherwise correct its definition so that applications can evaluate it.",
+  "SRV-110":
+    "Nothing was written. If the flag is paused, turn it on first. Otherwise correct its definition so that applications can evaluate it.",
   "TRN-006": "The value is too large for the console. Read it with vaylix-client.",
   "TRN-013":
     "Check that the node is running and reachable. If you submitted a change, check whether it was applied before you retry.",
