@@ -14,7 +14,7 @@
 //! | `false_alarms` | adds stray files and fails reads, on nodes whose data is intact |
 //! | `old_copies` | restores machines from copies, at the end of a run |
 //! | `recovery` | runs `vaylix recover` under crashes and partitions, at the end of a run or as all of it |
-//! | `second_cluster` | founds two clusters on the same machines and lets them meet, as all of a run |
+//! | `second_cluster` | bootstraps two clusters on the same machines and lets them meet, as all of a run |
 //!
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly. Under `cargo test`, tokio schedules
 //! tasks at random. So no test may rely on one run to reach a state or to find a planted bug.

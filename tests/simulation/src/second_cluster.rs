@@ -1,4 +1,4 @@
-//! Runs in which two clusters are founded on the same five machines, one after the other, and then meet under faults.
+//! Runs in which two clusters are bootstrapped on the same five machines, one after the other, and then meet under faults.
 //!
 //! An accidental second cluster must stop, stay stopped, and leave its places to the first one. The exit of any
 //! other node is a finding, as in all runs.
@@ -52,9 +52,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// The first `founder_count` members bootstrap it, and the others join.
-    fn new(members: &[usize], founder_count: usize, needs_founding_file: bool) -> Self {
-        let seeds = members[..founder_count].to_vec();
+    /// The first `seed_count` members bootstrap it, and the others join.
+    fn new(members: &[usize], seed_count: usize, needs_founding_file: bool) -> Self {
+        let seeds = members[..seed_count].to_vec();
         Self { members: members.to_vec(), options: Options { seeds, needs_founding_file } }
     }
 }
@@ -63,7 +63,7 @@ impl Case {
     fn draw(seed: u64, rng: &mut Rng) -> Self {
         let all = [0, 1, 2, 3, 4];
         let (minority, majority) = all.split_at(rng.usize(1..=2));
-        let founder_count = rng.usize(1..=minority.len());
+        let seed_count = rng.usize(1..=minority.len());
         let harmless = |name, first, second, returning: &[usize]| Self {
             name,
             first,
@@ -75,8 +75,8 @@ impl Case {
         match seed % CASE_COUNT {
             0 | 1 => Self {
                 name: "accidental second clusters",
-                first: Cluster::new(&all, pick(rng, [founder_count, all.len()]), rng.bool()),
-                second: Cluster::new(minority, founder_count, false),
+                first: Cluster::new(&all, pick(rng, [seed_count, all.len()]), rng.bool()),
+                second: Cluster::new(minority, seed_count, false),
                 returning: majority.to_vec(),
                 must_second_stop: true,
             },
@@ -94,8 +94,8 @@ impl Case {
             ),
             4 => harmless(
                 "second clusters with the same members",
-                Cluster::new(&all, founder_count, false),
-                Cluster::new(&all, founder_count, false),
+                Cluster::new(&all, seed_count, false),
+                Cluster::new(&all, seed_count, false),
                 &all[..rng.usize(1..all.len())],
             ),
             5 => harmless(
@@ -112,8 +112,8 @@ impl Case {
             ),
             _ => harmless(
                 "second clusters with a founding file",
-                Cluster::new(&all, founder_count, false),
-                Cluster::new(minority, founder_count, true),
+                Cluster::new(&all, seed_count, false),
+                Cluster::new(minority, seed_count, true),
                 majority,
             ),
         }
@@ -141,9 +141,9 @@ pub(crate) fn run(world: &Arc<World>, nemesis: &mut Nemesis, seed: u64) {
     }
 
     scene.take_volumes();
-    scene.found(&case.first);
+    scene.bootstrap(&case.first);
     let mut first_volumes = scene.take_volumes();
-    scene.found(&case.second);
+    scene.bootstrap(&case.second);
 
     for &node in &case.second.members {
         world.machine(node).is_in_second_cluster = case.must_second_stop;
@@ -225,7 +225,7 @@ impl Scene<'_> {
         self.nemesis.switch_on(node);
     }
 
-    fn found(&mut self, cluster: &Cluster) {
+    fn bootstrap(&mut self, cluster: &Cluster) {
         for &node in &cluster.members {
             self.world.machine(node).options = Some(cluster.options.clone());
             let has_file = cluster.options.needs_founding_file && node == cluster.members[0];

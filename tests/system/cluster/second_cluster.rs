@@ -20,7 +20,8 @@ fn options(addresses: &[SocketAddr], node: usize) -> Vec<String> {
     } else {
         format!("follower --replication-upstream {}", addresses[0])
     };
-    let (host, port) = (addresses[node].ip(), addresses[node].port());
+    let host = addresses[node].ip();
+    let port = addresses[node].port();
     let options = format!("{SECRET} --node-id n{node} --bind {host} --port {port} --replication-role {role}");
     options.split(' ').map(str::to_owned).collect()
 }

@@ -150,7 +150,7 @@ async fn a_search_by_time_skips_kept_events_and_the_older_part_of_the_active_fil
     let reopened = Log::open(Settings::new(path.clone())).unwrap();
     reopened.close();
 
-    // Whoever reads these lines finds more events.
+    // A search that parses these lines would find more events.
     let kept = fs::read_to_string(files::kept_path(&path)).unwrap();
     assert!(kept.contains(r#""timestamp_ms":2"#));
     fs::write(files::kept_path(&path), kept.replace(r#""timestamp_ms":2"#, r#""timestamp_ms":9"#)).unwrap();

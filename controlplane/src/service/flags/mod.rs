@@ -327,7 +327,7 @@ async fn change(
         let before = flag.to_json();
         edit(&mut flag)?;
         // The end of its key would end a pause, and so would the end of the rules that the flag refers to.
-        let removed_end = end.filter(|_| flag.operators_pause().is_some());
+        let removed_end = if flag.operators_pause().is_some() { end } else { None };
         if flag.to_json() == before && removed_end.is_none() {
             return Ok((summary(&set, name, Ok(&flag), modified), false));
         }

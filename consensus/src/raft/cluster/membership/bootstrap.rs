@@ -386,12 +386,12 @@ impl Membership {
         may_be_accidental: bool,
     ) -> ClusterResult {
         let unattended_bootstrap_ms = may_be_accidental.then(host::wall_ms);
-        let founder =
+        let initial_member =
             |member, level| Member { founding_level: Some(level), unattended_bootstrap_ms, ..member };
-        let own = founder(self.local.as_member(), self.local.supported_level().get());
+        let own = initial_member(self.local.as_member(), self.local.supported_level().get());
         let mut members = BTreeMap::from([(self.local.id(), own)]);
         for (seed, info) in others {
-            members.insert(info.node, founder(Member::new(&seed.name, &seed.address), info.level));
+            members.insert(info.node, initial_member(Member::new(&seed.name, &seed.address), info.level));
         }
         if members.len() != others.len() + 1 {
             return Err(ClusterError::SameId);

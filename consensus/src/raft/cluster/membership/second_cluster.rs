@@ -154,7 +154,9 @@ mod tests {
             ("a b c", "a b", "a b c", false),
             ("a a@x", "a", "a", false),
         ] {
-            let (claimed, own, seeds) = (places(claimed), places(own), places(seeds));
+            let claimed = places(claimed);
+            let own = places(own);
+            let seeds = places(seeds);
             assert_eq!(outranks(&claimed, &own, &seeds), expected, "{claimed:?} over {own:?}");
             assert!(!outranks(&own, &claimed, &[]), "{own:?} over {claimed:?}");
         }
