@@ -1,15 +1,15 @@
 // The start of the console, and the page that the hash names.
 
-import { fill, h } from "./dom.js";
+import { fill, h } from "./shared/dom.js";
 import { frame, isOpenTo } from "./frame.js";
-import { forget, live, start, subscribe } from "./live.js";
+import { forget, live, start, subscribe } from "./shared/live.js";
 import { loginPage, singleSignOnProblem } from "./login.js";
-import { brandMark, button, closeDialogs, empty, loading, problem, toastProblem } from "./parts.js";
-import { finishSingleSignOn, load, onSession, session } from "./session.js";
+import { brandMark, button, closeDialogs, empty, loading, problem, toastProblem } from "./shared/parts.js";
+import { finishSingleSignOn, load, onSession, session } from "./shared/session.js";
 
 /**
- * In the order of the navigation, which lacks those without a group. A user needs one of the permissions. The module of
- * a page has its name, and exports the function of that name.
+ * In the order of the navigation, which lacks those without a group. A user needs one of the
+ * permissions. The page NAME is the function NAME of the module `NAME/NAME.js`.
  */
 const PAGES = [
   ["Data", "keys", "Keys", ["read"]],
@@ -53,7 +53,7 @@ function closePage() {
 /** Loads the module of a page, and builds it with the parameters that the address has by then. */
 async function build(own, isFocused) {
   const { name } = own.page;
-  const module = await import(`./${name}.js`).catch(() => null);
+  const module = await import(`./${name}/${name}.js`).catch(() => null);
   if (current !== own) return;
   if (module === null) {
     // A browser does not ask again for a module that has failed.

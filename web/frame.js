@@ -1,16 +1,16 @@
 // What stands around every page: the top bar, the navigation, and notices about the node.
 
-import { QUORUM_LOSS_ADVICE } from "./advice.js";
-import { staleReads } from "./api.js";
-import { announce, fill, h, setText } from "./dom.js";
-import { visible } from "./format.js";
-import { isLeaderless, leaderOf, pill, reasonText, silentText, withheld } from "./health.js";
-import { icon } from "./icons.js";
-import { hash } from "./key-store.js";
-import { isStale, live } from "./live.js";
-import { menu } from "./menu.js";
-import { brandMark, consoleAt, markCurrent, toast } from "./parts.js";
-import { cluster, logout, mayAnywhere, nodeLabel, session } from "./session.js";
+import { QUORUM_LOSS_ADVICE } from "./shared/advice.js";
+import { staleReads } from "./shared/api.js";
+import { announce, fill, h, setText } from "./shared/dom.js";
+import { visible } from "./shared/format.js";
+import { isLeaderless, leaderOf, pill, reasonText, silentText, withheld } from "./shared/health.js";
+import { icon } from "./shared/icons.js";
+import { hash } from "./shared/key-store.js";
+import { isStale, live } from "./shared/live.js";
+import { menu } from "./shared/menu.js";
+import { brandMark, consoleAt, markCurrent, toast } from "./shared/parts.js";
+import { cluster, logout, mayAnywhere, nodeLabel, session } from "./shared/session.js";
 
 /** How long the search waits for the next letter. */
 const TYPING_MS = 200;

@@ -1,10 +1,10 @@
 // Logging in.
 
-import { get } from "./api.js";
-import { fill, h } from "./dom.js";
-import { visible } from "./format.js";
-import { brandMark, busy, button, field, problem } from "./parts.js";
-import { beginSingleSignOn, cluster, login, session } from "./session.js";
+import { get } from "./shared/api.js";
+import { fill, h } from "./shared/dom.js";
+import { visible } from "./shared/format.js";
+import { brandMark, busy, button, field, problem } from "./shared/parts.js";
+import { beginSingleSignOn, cluster, login, session } from "./shared/session.js";
 
 /** The usual words for these codes are about passwords and nodes, so the message itself is shown. */
 export const singleSignOnProblem = ({ code, title, message }) => ({

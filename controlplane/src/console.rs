@@ -18,7 +18,7 @@ use vaylix_access::convert::hex;
 
 use crate::error::ApiError;
 
-// `FILES`: names, media types, contents and their gzip forms, by name.
+// `FILES`: paths below `web/`, media types, contents and their gzip forms, sorted by path.
 include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
 /// The start page.
@@ -69,7 +69,7 @@ pub(crate) fn routes() -> [(&'static str, MethodRouter); 3] {
         let text = serde_json::to_string(&*label).expect("a label has a JSON form");
         ([(header::CONTENT_TYPE, "application/json")], text)
     };
-    [("/", get(index)), ("/console/cluster.json", get(label)), ("/console/{file}", get(file))]
+    [("/", get(index)), ("/console/cluster.json", get(label)), ("/console/{*file}", get(file))]
 }
 
 fn answer(name: &str, request_headers: &HeaderMap) -> Response {

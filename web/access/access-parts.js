@@ -1,9 +1,9 @@
 // The pieces that the tabs of Access share.
 
-import { get, path, post, query } from "./api.js";
-import { fill, h } from "./dom.js";
-import { visible } from "./format.js";
-import { confirm, textInput } from "./parts.js";
+import { get, path, post, query } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { visible } from "../shared/format.js";
+import { confirm, textInput } from "../shared/parts.js";
 
 export const PASSWORD_HINT = "At least 12 characters, including a letter and a digit";
 

@@ -1,10 +1,10 @@
 // The tabs of Access, and those for roles, sessions and rights.
 
 import { chip, confirmRevocation, options, page, requiredInput, suggestions } from "./access-parts.js";
-import { get, path, post, query, remove } from "./api.js";
-import { fill, h } from "./dom.js";
-import { moment, relative, visible } from "./format.js";
-import { menu } from "./menu.js";
+import { get, path, post, query, remove } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { moment, relative, visible } from "../shared/format.js";
+import { menu } from "../shared/menu.js";
 import {
   busy,
   button,
@@ -19,8 +19,8 @@ import {
   pagedList,
   table,
   toast,
-} from "./parts.js";
-import { may, nodeLabel, session } from "./session.js";
+} from "../shared/parts.js";
+import { may, nodeLabel, session } from "../shared/session.js";
 import { sso } from "./sso.js";
 import { tokenList } from "./tokens.js";
 import { usageView } from "./usage.js";

@@ -1,11 +1,10 @@
 // One dialog for a new application: its user, its role, its token, and the URL to connect with.
 
-import { post } from "./api.js";
-import { h } from "./dom.js";
-import { moment, visible } from "./format.js";
-import { spanOf } from "./key-dialogs.js";
-import { asFolder, invalid } from "./key-store.js";
-import { button, copy, dialog, dialogActions, field, formDialog, textInput } from "./parts.js";
+import { post } from "../shared/api.js";
+import { h } from "../shared/dom.js";
+import { moment, visible } from "../shared/format.js";
+import { asFolder, invalid, spanOf } from "../shared/key-store.js";
+import { button, copy, dialog, dialogActions, field, formDialog, textInput } from "../shared/parts.js";
 
 /** The grants of a permission on the prefixes or patterns in a field. */
 const grantsOf = (permission, text) =>

@@ -1,12 +1,12 @@
 // The dialog that sets a password: the user's own, or that of another user.
 
 import { PASSWORD_HINT, passwordInput } from "./access-parts.js";
-import { confirmCluster, path, post, put } from "./api.js";
-import { h } from "./dom.js";
-import { many, visible } from "./format.js";
-import { invalid } from "./key-store.js";
-import { checkbox, formDialog, toast, toastProblem } from "./parts.js";
-import { login, session } from "./session.js";
+import { confirmCluster, path, post, put } from "../shared/api.js";
+import { h } from "../shared/dom.js";
+import { many, visible } from "../shared/format.js";
+import { invalid } from "../shared/key-store.js";
+import { checkbox, formDialog, toast, toastProblem } from "../shared/parts.js";
+import { login, session } from "../shared/session.js";
 import { revokeToken, validTokens } from "./tokens.js";
 
 function ask(user, tokens, done) {

@@ -1,10 +1,10 @@
 // The single sign-on tab of Access: issuers, trust rules, and the people who have logged in.
 
 import { everything } from "./access-parts.js";
-import { get, query } from "./api.js";
-import { fill, h } from "./dom.js";
-import { many, span, visible } from "./format.js";
-import { menu } from "./menu.js";
+import { get, query } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { many, span, visible } from "../shared/format.js";
+import { menu } from "../shared/menu.js";
 import {
   badge,
   button,
@@ -17,7 +17,7 @@ import {
   redraw,
   table,
   when,
-} from "./parts.js";
+} from "../shared/parts.js";
 import { addRule, checkToken, RULE_COLUMNS, removeRule } from "./trust.js";
 
 const NEEDS = "the admin permission on *";

@@ -1,10 +1,10 @@
 // API tokens: their list with the last use, a new one, and Revoke.
 
 import { everything } from "./access-parts.js";
-import { get, path, post, query, remove } from "./api.js";
+import { get, path, post, query, remove } from "../shared/api.js";
 import { lifetimeInput, lifetimeOf, showUrl } from "./application.js";
-import { fill, h } from "./dom.js";
-import { moment, remaining, visible } from "./format.js";
+import { fill, h } from "../shared/dom.js";
+import { moment, remaining, visible } from "../shared/format.js";
 import {
   badge,
   button,
@@ -16,8 +16,8 @@ import {
   textInput,
   toast,
   when,
-} from "./parts.js";
-import { session } from "./session.js";
+} from "../shared/parts.js";
+import { session } from "../shared/session.js";
 
 /** A token that expires sooner is marked. */
 const EXPIRES_SOON_MS = 14 * 86_400_000;

@@ -1,10 +1,10 @@
 // The dialogs that add and remove a trust rule, and explain what the rules give a token.
 
 import { requiredInput, suggestions } from "./access-parts.js";
-import { path, post, remove } from "./api.js";
-import { fill, h } from "./dom.js";
-import { exactJson, moment, parseExact, visible } from "./format.js";
-import { invalid } from "./key-store.js";
+import { path, post, remove } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { exactJson, moment, parseExact, visible } from "../shared/format.js";
+import { invalid } from "../shared/key-store.js";
 import {
   badge,
   busy,
@@ -21,8 +21,8 @@ import {
   table,
   textInput,
   toast,
-} from "./parts.js";
-import { session } from "./session.js";
+} from "../shared/parts.js";
+import { session } from "../shared/session.js";
 
 /** Claims whose value is seconds since the Unix epoch. */
 const TIME_CLAIMS = ["exp", "iat", "nbf"];

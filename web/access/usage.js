@@ -1,10 +1,10 @@
 // What each team uses: bytes, keys and quotas by prefix, and sessions, watches and leases by user.
 
-import { get, post } from "./api.js";
-import { fill, h } from "./dom.js";
-import { bytes, visible, whole } from "./format.js";
-import { asFolder, invalid } from "./key-store.js";
-import { menu } from "./menu.js";
+import { get, post } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { bytes, visible, whole } from "../shared/format.js";
+import { asFolder, invalid } from "../shared/key-store.js";
+import { menu } from "../shared/menu.js";
 import {
   button,
   card,
@@ -17,8 +17,8 @@ import {
   table,
   textInput,
   toast,
-} from "./parts.js";
-import { may, mayScan } from "./session.js";
+} from "../shared/parts.js";
+import { may, mayScan } from "../shared/session.js";
 
 /** A fuller quota is amber. */
 const HIGH_PART = 0.8;

@@ -11,14 +11,24 @@ import {
   passwordInput,
   requiredInput,
 } from "./access-parts.js";
-import { get, path, post, put, query, remove } from "./api.js";
+import { get, path, post, put, query, remove } from "../shared/api.js";
 import { newApplication } from "./application.js";
-import { fill, h } from "./dom.js";
-import { many, visible } from "./format.js";
-import { menu } from "./menu.js";
-import { badge, button, confirm, empty, formDialog, pagedList, table, toast, toastProblem } from "./parts.js";
+import { fill, h } from "../shared/dom.js";
+import { many, visible } from "../shared/format.js";
+import { menu } from "../shared/menu.js";
+import {
+  badge,
+  button,
+  confirm,
+  empty,
+  formDialog,
+  pagedList,
+  table,
+  toast,
+  toastProblem,
+} from "../shared/parts.js";
 import { setPassword } from "./password.js";
-import { may, session } from "./session.js";
+import { may, session } from "../shared/session.js";
 import { newToken, validTokens } from "./tokens.js";
 
 /** Warns a user who is about to lock themselves out. */

@@ -1,12 +1,12 @@
 // The page of the user who is logged in: the password, API tokens and usage. It needs no permission.
 
-import { fill, h } from "./dom.js";
-import { visible } from "./format.js";
-import { button, pageHead } from "./parts.js";
-import { setPassword } from "./password.js";
-import { session } from "./session.js";
-import { tokenList } from "./tokens.js";
-import { usageView } from "./usage.js";
+import { fill, h } from "../shared/dom.js";
+import { visible } from "../shared/format.js";
+import { button, pageHead } from "../shared/parts.js";
+import { setPassword } from "../access/password.js";
+import { session } from "../shared/session.js";
+import { tokenList } from "../access/tokens.js";
+import { usageView } from "../access/usage.js";
 
 export function account(root, parameters) {
   const changePassword = () => setPassword(session.user, () => {});

@@ -1,10 +1,10 @@
 // Who causes the load: each user's rates and limit, and the busiest keys and addresses. The figures are computed as
 // in `vaylixctl top` (ctl/src/commands/top/load.rs).
 
-import { get, query } from "./api.js";
-import { fill, h } from "./dom.js";
-import { bytes, compact, many, span, visible } from "./format.js";
-import { badge, button, card, empty, failed, loading, mono, pageHead, table } from "./parts.js";
+import { get, query } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { bytes, compact, many, span, visible } from "../shared/format.js";
+import { badge, button, card, empty, failed, loading, mono, pageHead, table } from "../shared/parts.js";
 
 const REFRESH_MS = 2000;
 /** Rates cover the newest readings of a member that span at most this time, but at least two readings. */

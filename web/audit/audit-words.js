@@ -1,10 +1,10 @@
 // What an audit event says, in words. docs/reference/audit-events.md has the types.
 
-import { h } from "./dom.js";
-import { bytes, visible } from "./format.js";
-import { folderOf, hash } from "./key-store.js";
-import { mono } from "./parts.js";
-import { mayOn } from "./session.js";
+import { h } from "../shared/dom.js";
+import { bytes, visible } from "../shared/format.js";
+import { folderOf, hash } from "../shared/key-store.js";
+import { mono } from "../shared/parts.js";
+import { mayOn } from "../shared/session.js";
 
 /** A row names so many keys, and counts the others. */
 const KEYS_NAMED_MAX = 3;

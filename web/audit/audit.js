@@ -1,9 +1,9 @@
 // The audit logs of all members as one list, that of this node as it is written, and whether its chain holds.
 
-import { get, post, query } from "./api.js";
+import { get, post, query } from "../shared/api.js";
 import { eventWords, hasUnknownOutcome } from "./audit-words.js";
-import { fill, h, setText } from "./dom.js";
-import { visible, whole, zoneName } from "./format.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { visible, whole, zoneName } from "../shared/format.js";
 import {
   badge,
   busy,
@@ -20,9 +20,9 @@ import {
   problem,
   table,
   timestamp,
-} from "./parts.js";
-import { nodeLabel } from "./session.js";
-import { listen } from "./stream.js";
+} from "../shared/parts.js";
+import { nodeLabel } from "../shared/session.js";
+import { listen } from "../shared/stream.js";
 
 /** Rows that are kept on the page. */
 const ROWS_MAX = 500;

@@ -1,14 +1,24 @@
 // The archive on the page of the backups: its window, lag and last drill, and the restore of a folder.
 
-import { post } from "./api.js";
-import { archiveState } from "./archive.js";
-import { fill, h, setText } from "./dom.js";
-import { fieldTime, moment, occursTwice, span, visible, zoneName } from "./format.js";
-import { unescapeKeys } from "./key-bytes.js";
-import { asFolder, invalid } from "./key-store.js";
-import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
-import { planDialog, secretsChoice } from "./plan.js";
-import { may, mayAnywhere } from "./session.js";
+import { post } from "../shared/api.js";
+import { archiveState } from "../shared/archive.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { fieldTime, moment, occursTwice, span, visible, zoneName } from "../shared/format.js";
+import { unescapeKeys } from "../shared/key-bytes.js";
+import { asFolder, invalid } from "../shared/key-store.js";
+import {
+  busy,
+  button,
+  checkbox,
+  formDialog,
+  redraw,
+  textInput,
+  tile,
+  toast,
+  toastProblem,
+} from "../shared/parts.js";
+import { planDialog, secretsChoice } from "../shared/plan.js";
+import { may, mayAnywhere } from "../shared/session.js";
 import { timeline } from "./timeline.js";
 
 /** The field takes whole seconds. */

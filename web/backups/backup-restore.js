@@ -1,10 +1,20 @@
 // The restore of a backup: first what it would do, then, with its name typed, the restore itself.
 
-import { path, post } from "./api.js";
-import { h } from "./dom.js";
-import { ago, many, moment, visible, whole } from "./format.js";
-import { button, checkbox, confirm, dialog, dialogActions, elapsed, facts, problem, toast } from "./parts.js";
-import { may } from "./session.js";
+import { path, post } from "../shared/api.js";
+import { h } from "../shared/dom.js";
+import { ago, many, moment, visible, whole } from "../shared/format.js";
+import {
+  button,
+  checkbox,
+  confirm,
+  dialog,
+  dialogActions,
+  elapsed,
+  facts,
+  problem,
+  toast,
+} from "../shared/parts.js";
+import { may } from "../shared/session.js";
 
 const KINDS = { user: "user", role: "role", token: "API token", prefix: "prefix" };
 

@@ -1,11 +1,11 @@
 // The archive, and the logical backups in the backup directory of this node.
 
-import { get, path, post, query, remove, upload } from "./api.js";
+import { get, path, post, query, remove, upload } from "../shared/api.js";
 import { archiveCard } from "./archive-card.js";
 import { restoreBackup } from "./backup-restore.js";
-import { fill, h, setText } from "./dom.js";
-import { ago, bytes, many, moment, visible, whole } from "./format.js";
-import { menu } from "./menu.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { ago, bytes, many, moment, visible, whole } from "../shared/format.js";
+import { menu } from "../shared/menu.js";
 import {
   button,
   checkbox,
@@ -24,8 +24,8 @@ import {
   table,
   timestamp,
   toast,
-} from "./parts.js";
-import { may } from "./session.js";
+} from "../shared/parts.js";
+import { may } from "../shared/session.js";
 
 const LOAD_EVERY_MS = 10_000;
 

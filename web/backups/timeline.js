@@ -1,8 +1,8 @@
 // A timeline of the archive's restorable ranges, with the last drill and the backups.
 
-import { h, setText, svg } from "./dom.js";
-import { clock, many, moment, visible, zoneName } from "./format.js";
-import { redraw } from "./parts.js";
+import { h, setText, svg } from "../shared/dom.js";
+import { clock, many, moment, visible, zoneName } from "../shared/format.js";
+import { redraw } from "../shared/parts.js";
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;

@@ -1,11 +1,11 @@
 // Members and leadership. Each change shows its plan first, then its progress and its outcome.
 
-import { path, post, put, query, remove } from "./api.js";
-import { fill, h, setText } from "./dom.js";
-import { many, relative, visible, whole } from "./format.js";
-import { live, subscribe } from "./live.js";
-import { lagText, leaderOf, memberRole, memberRows, memberState, tolerance } from "./health.js";
-import { menu } from "./menu.js";
+import { path, post, put, query, remove } from "../shared/api.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { many, relative, visible, whole } from "../shared/format.js";
+import { live, subscribe } from "../shared/live.js";
+import { lagText, leaderOf, memberRole, memberRows, memberState, tolerance } from "../shared/health.js";
+import { menu } from "../shared/menu.js";
 import {
   badge,
   button,
@@ -24,8 +24,8 @@ import {
   problem,
   table,
   toast,
-} from "./parts.js";
-import { may, nodeLabel, session } from "./session.js";
+} from "../shared/parts.js";
+import { may, nodeLabel, session } from "../shared/session.js";
 
 /** The effect of a change on the quorum. */
 function planTable(plan) {

@@ -1,9 +1,9 @@
 // The settings that are in force, and where each comes from.
 
-import { get } from "./api.js";
-import { fill, h, setText } from "./dom.js";
-import { enumName, visible, whole } from "./format.js";
-import { badge, card, checkbox, empty, failed, field, loading, pageHead, table } from "./parts.js";
+import { get } from "../shared/api.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { enumName, visible, whole } from "../shared/format.js";
+import { badge, card, checkbox, empty, failed, field, loading, pageHead, table } from "../shared/parts.js";
 
 const KINDS = { flag: "accent", environment: "accent", file: "accent" };
 

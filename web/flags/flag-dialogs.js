@@ -3,14 +3,14 @@
 // Each takes a `target`: the `set` with its `name` and `prefix`, the `flag` as the user sees it, and `changed`, which
 // hears of a change.
 
-import { path, post, put } from "./api.js";
-import { h } from "./dom.js";
+import { path, post, put } from "../shared/api.js";
+import { h } from "../shared/dom.js";
 import { fallback, isOn, isSwitch, isTargeted, othersText, quoted } from "./flag-words.js";
-import { jsonTokens, visible } from "./format.js";
-import { messageInput } from "./key-edit.js";
-import { invalid, readKey } from "./key-store.js";
-import { confirm, focusCancel, formDialog, select, textInput, toast } from "./parts.js";
-import { undo } from "./plan.js";
+import { jsonTokens, visible } from "../shared/format.js";
+import { messageInput } from "../shared/key-edit.js";
+import { invalid, readKey } from "../shared/key-store.js";
+import { confirm, focusCancel, formDialog, select, textInput, toast } from "../shared/parts.js";
+import { undo } from "../shared/plan.js";
 
 /** The same as JSON's. */
 export const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;

@@ -1,8 +1,8 @@
 // Translates JsonLogic into words. An expression that has no exact wording is shown as JSON.
 // lib/flags/src/words.rs does the same for `vaylixctl flag get`.
 
-import { h } from "./dom.js";
-import { exactJson, visible } from "./format.js";
+import { h } from "../shared/dom.js";
+import { exactJson, visible } from "../shared/format.js";
 
 /** The comparisons of a rule: the operator of the API, and for a version its relation. */
 export const OPERATORS = [

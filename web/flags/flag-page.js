@@ -1,8 +1,8 @@
 // The page of one flag: its switch, its rules, its rollout and its history.
 
-import { get, query } from "./api.js";
-import { changeDifference } from "./diff.js";
-import { fill, h } from "./dom.js";
+import { get, query } from "../shared/api.js";
+import { changeDifference } from "../shared/diff.js";
+import { fill, h } from "../shared/dom.js";
 import { deleteFlag, describe, editDialog, flip, rollOut, serveOne } from "./flag-dialogs.js";
 import {
   branches,
@@ -25,13 +25,23 @@ import {
   readTargeting,
   rolloutBar,
 } from "./flag-words.js";
-import { parseExact, visible } from "./format.js";
-import { historyView } from "./history.js";
-import { hash, readKey } from "./key-store.js";
-import { menu } from "./menu.js";
-import { badge, button, card, empty, failed, focusCancel, hasFocus, loading, toggle } from "./parts.js";
-import { mayOn } from "./session.js";
-import { watchKeys } from "./watch.js";
+import { parseExact, visible } from "../shared/format.js";
+import { historyView } from "../shared/history.js";
+import { hash, readKey } from "../shared/key-store.js";
+import { menu } from "../shared/menu.js";
+import {
+  badge,
+  button,
+  card,
+  empty,
+  failed,
+  focusCancel,
+  hasFocus,
+  loading,
+  toggle,
+} from "../shared/parts.js";
+import { mayOn } from "../shared/session.js";
+import { watchKeys } from "../shared/watch.js";
 
 /** The switch of a flag. Its knob is in the middle while only some users get the flag. */
 export const flagSwitch = (target) => {

@@ -1,12 +1,12 @@
 // Shows what one user gets of a flag.
 
-import { post } from "./api.js";
-import { fill, h } from "./dom.js";
+import { post } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
 import { splitWords } from "./flag-logic.js";
 import { jsonOf, kindOf } from "./flag-rule.js";
-import { visible } from "./format.js";
-import { invalid } from "./key-store.js";
-import { button, dialog, dialogActions, field, mono, problem, textInput } from "./parts.js";
+import { visible } from "../shared/format.js";
+import { invalid } from "../shared/key-store.js";
+import { button, dialog, dialogActions, field, mono, problem, textInput } from "../shared/parts.js";
 
 const REASONS = {
   STATIC: "This variant is served to all users.",

@@ -1,12 +1,12 @@
 // The forms for one rule of a flag.
 
-import { h } from "./dom.js";
+import { h } from "../shared/dom.js";
 import { editDialog, linesOf, NUMBER, pauseNote, percentInput, variantInput } from "./flag-dialogs.js";
 import { conditionWords, OPERATORS, shares } from "./flag-logic.js";
 import { operatorOf, quoted, valueText } from "./flag-words.js";
-import { parseExact, visible } from "./format.js";
-import { invalid } from "./key-store.js";
-import { select, textInput } from "./parts.js";
+import { parseExact, visible } from "../shared/format.js";
+import { invalid } from "../shared/key-store.js";
+import { select, textInput } from "../shared/parts.js";
 
 const KINDS = [
   ["text", "String"],

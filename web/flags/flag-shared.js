@@ -1,11 +1,11 @@
 // The shared rules that a flag refers to.
 
-import { h } from "./dom.js";
+import { h } from "../shared/dom.js";
 import { branches, conditionWords, resultWords, shares } from "./flag-logic.js";
-import { parseExact, visible } from "./format.js";
-import { hash, readKey } from "./key-store.js";
-import { card, facts } from "./parts.js";
-import { mayOn } from "./session.js";
+import { parseExact, visible } from "../shared/format.js";
+import { hash, readKey } from "../shared/key-store.js";
+import { card, facts } from "../shared/parts.js";
+import { mayOn } from "../shared/session.js";
 
 export const sharedKey = (set) => `${set.prefix}$evaluators`;
 

@@ -1,6 +1,6 @@
 // What a flag does, and what a change has done to it, in words.
 
-import { h } from "./dom.js";
+import { h } from "../shared/dom.js";
 import {
   branches,
   conditionWords,
@@ -13,8 +13,8 @@ import {
   sharesText,
   splitWords,
 } from "./flag-logic.js";
-import { parseExact, visible } from "./format.js";
-import { badge } from "./parts.js";
+import { parseExact, visible } from "../shared/format.js";
+import { badge } from "../shared/parts.js";
 
 export const operatorOf = ({ operator, comparison }) => (comparison ? `${operator} ${comparison}` : operator);
 

@@ -1,15 +1,15 @@
 // The flags of a set as a list, and the way to the page of each.
 
-import { get, post, query } from "./api.js";
-import { fill, h } from "./dom.js";
+import { get, post, query } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
 import { deleteFlag, newFlag, rollOut } from "./flag-dialogs.js";
 import { flagPage, flagSwitch, readFlag } from "./flag-page.js";
 import { preview } from "./flag-preview.js";
 import { rollOutRule, ruleShare } from "./flag-rule.js";
 import { serving } from "./flag-words.js";
-import { visible } from "./format.js";
-import { asFolder, invalid, loadPrefixes, rulesOf } from "./key-store.js";
-import { menu } from "./menu.js";
+import { visible } from "../shared/format.js";
+import { asFolder, invalid, loadPrefixes, rulesOf } from "../shared/key-store.js";
+import { menu } from "../shared/menu.js";
 import {
   button,
   empty,
@@ -25,10 +25,10 @@ import {
   textInput,
   toastProblem,
   when,
-} from "./parts.js";
-import { undo } from "./plan.js";
-import { may, mayOn } from "./session.js";
-import { watchKeys } from "./watch.js";
+} from "../shared/parts.js";
+import { undo } from "../shared/plan.js";
+import { may, mayOn } from "../shared/session.js";
+import { watchKeys } from "../shared/watch.js";
 
 const PAGE_SIZE = 100;
 /** A filter goes through the set in larger steps. */

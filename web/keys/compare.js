@@ -1,10 +1,10 @@
 // The differences between two folders, and copying them from one to the other.
 
-import { post } from "./api.js";
-import { difference } from "./diff.js";
-import { fill, h } from "./dom.js";
-import { fromBase64, many, visible } from "./format.js";
-import { asFolder, hash, invalid, isSecret, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
+import { post } from "../shared/api.js";
+import { difference } from "../shared/diff.js";
+import { fill, h } from "../shared/dom.js";
+import { fromBase64, many, visible } from "../shared/format.js";
+import { asFolder, hash, invalid, isSecret, loadPrefixes, readFolder, rulesOf } from "../shared/key-store.js";
 import {
   badge,
   button,
@@ -17,9 +17,9 @@ import {
   problem,
   textInput,
   toastProblem,
-} from "./parts.js";
-import { planDialog } from "./plan.js";
-import { may, mayAnywhere } from "./session.js";
+} from "../shared/parts.js";
+import { planDialog } from "../shared/plan.js";
+import { may, mayAnywhere } from "../shared/session.js";
 
 const LISTED_MAX = 300;
 

@@ -1,12 +1,11 @@
 // The dialogs that export, delete and configure a folder.
 
-import { get, post, query } from "./api.js";
-import { h } from "./dom.js";
-import { asText, fromBase64, many, span, visible } from "./format.js";
-import { spanOf } from "./key-dialogs.js";
-import { invalid, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
-import { checkbox, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
-import { planDialog } from "./plan.js";
+import { get, post, query } from "../shared/api.js";
+import { h } from "../shared/dom.js";
+import { asText, fromBase64, many, span, visible } from "../shared/format.js";
+import { invalid, loadPrefixes, readFolder, rulesOf, spanOf } from "../shared/key-store.js";
+import { checkbox, formDialog, mono, textInput, toast, toastProblem } from "../shared/parts.js";
+import { planDialog } from "../shared/plan.js";
 
 /** The text of a key, or null for other bytes. A flag loses its pause, which each later import would bring back. */
 async function exportedText({ key, value }) {

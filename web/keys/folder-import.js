@@ -1,10 +1,10 @@
 // Imports a JSON document into a folder. It reads it as `vaylixctl key apply` does.
 
-import { h } from "./dom.js";
-import { jsonTokens } from "./format.js";
-import { invalid, lacksSeparator } from "./key-store.js";
-import { checkbox, formDialog, mono, textInput } from "./parts.js";
-import { planDialog, secretsChoice } from "./plan.js";
+import { h } from "../shared/dom.js";
+import { jsonTokens } from "../shared/format.js";
+import { invalid, lacksSeparator } from "../shared/key-store.js";
+import { checkbox, formDialog, mono, textInput } from "../shared/parts.js";
+import { planDialog, secretsChoice } from "../shared/plan.js";
 
 /** The keys and values of one plan have at most half as many bytes. */
 const FILE_BYTES_MAX = 16 << 20;

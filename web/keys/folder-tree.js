@@ -1,12 +1,12 @@
 // The folders with their numbers of keys, loaded level by level, and their tree.
 
-import { get, query } from "./api.js";
-import { fill, h } from "./dom.js";
-import { visible, whole } from "./format.js";
-import { icon } from "./icons.js";
-import { DELIMITERS, foldersOf, hash, nameIn, readable } from "./key-store.js";
-import { hasFocus } from "./parts.js";
-import { mayScan } from "./session.js";
+import { get, query } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { visible, whole } from "../shared/format.js";
+import { icon } from "../shared/icons.js";
+import { DELIMITERS, foldersOf, hash, nameIn, readable } from "../shared/key-store.js";
+import { hasFocus } from "../shared/parts.js";
+import { mayScan } from "../shared/session.js";
 
 const PAGE_SIZE = 100;
 /** Folders that are open at once, and levels of the tree. Each open folder costs a request when keys change. */

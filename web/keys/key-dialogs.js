@@ -1,34 +1,33 @@
 // The dialogs that create, rename, expire and delete a key.
 
-import { keyUrl, path, post, put, Refusal, remove } from "./api.js";
-import { h } from "./dom.js";
-import { editor } from "./editor.js";
-import { parseSpan, toBase64, visible } from "./format.js";
-import { jsonDoubt, messageInputs, review } from "./key-edit.js";
+import { keyUrl, path, post, put, Refusal, remove } from "../shared/api.js";
+import { h } from "../shared/dom.js";
+import { editor } from "../shared/editor.js";
+import { toBase64, visible } from "../shared/format.js";
+import { jsonDoubt, messageInputs, review } from "../shared/key-edit.js";
 import {
   folderOf,
   hash,
   hasHistory,
   ifUnchanged,
-  invalid,
   loadPrefixes,
   readKey,
+  spanOf,
   staysSecret,
-} from "./key-store.js";
-import { confirm, field, focusCancel, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
+} from "../shared/key-store.js";
+import {
+  confirm,
+  field,
+  focusCancel,
+  formDialog,
+  mono,
+  textInput,
+  toast,
+  toastProblem,
+} from "../shared/parts.js";
 
 const EXPIRY_HINT =
   "For example, 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00 (local time). Leave empty for no expiry.";
-
-/** The milliseconds of a duration in a field; empty is none. */
-export function spanOf(text) {
-  const ms = text.trim() === "" ? 0 : parseSpan(text);
-  if (ms > 0 || text.trim() === "") return ms;
-  throw invalid(
-    `"${text}" is not a duration or a time in the future`,
-    "Enter a duration such as 90 s, 15 minutes or 1 d 12 h, or a time such as 2030-12-31 18:00.",
-  );
-}
 
 function exists(key) {
   const link = { href: hash({ prefix: folderOf(key), key }), text: "Open the existing key" };

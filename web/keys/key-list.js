@@ -1,14 +1,14 @@
 // The keys of a folder or of a search with their values, in pages.
 
-import { get, query } from "./api.js";
-import { fill, h, setText } from "./dom.js";
-import { bytes, many, remaining, visible, whole } from "./format.js";
-import { icon } from "./icons.js";
+import { get, query } from "../shared/api.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { bytes, many, remaining, visible, whole } from "../shared/format.js";
+import { icon } from "../shared/icons.js";
 import { flip } from "./key-dialogs.js";
-import { DELIMITERS, hash, nameIn, readable } from "./key-store.js";
-import { badge, busy, button, empty, failed, loading, redraw, table, toggle, when } from "./parts.js";
-import { lastChange, undo } from "./plan.js";
-import { mayOn, mayScan } from "./session.js";
+import { DELIMITERS, hash, nameIn, readable } from "../shared/key-store.js";
+import { badge, busy, button, empty, failed, loading, redraw, table, toggle, when } from "../shared/parts.js";
+import { lastChange, undo } from "../shared/plan.js";
+import { mayOn, mayScan } from "../shared/session.js";
 
 const PAGE_SIZE = 100;
 /** So many folders stand before the keys until the user asks for more. */

@@ -1,8 +1,8 @@
 // The open key: its value, its history, and what can be done with it.
 
-import { get, query } from "./api.js";
-import { fill, h, setText } from "./dom.js";
-import { viewer } from "./editor.js";
+import { get, query } from "../shared/api.js";
+import { fill, h, setText } from "../shared/dom.js";
+import { viewer } from "../shared/editor.js";
 import {
   asText,
   bytes,
@@ -15,15 +15,15 @@ import {
   toHex,
   visible,
   whole,
-} from "./format.js";
-import { historyView } from "./history.js";
-import { icon } from "./icons.js";
-import { isBinary, keyFields } from "./key-bytes.js";
+} from "../shared/format.js";
+import { historyView } from "../shared/history.js";
+import { icon } from "../shared/icons.js";
+import { isBinary, keyFields } from "../shared/key-bytes.js";
 import { drop, newKey, rename, setExpiry } from "./key-dialogs.js";
-import { beginDraft, conflictView, drafts, editForm, replaceSecret } from "./key-edit.js";
-import { folderOf, hash, hasHistory, isSameVersion, readKey } from "./key-store.js";
-import { live } from "./live.js";
-import { menu } from "./menu.js";
+import { beginDraft, conflictView, drafts, editForm, replaceSecret } from "../shared/key-edit.js";
+import { folderOf, hash, hasHistory, isSameVersion, readKey } from "../shared/key-store.js";
+import { live } from "../shared/live.js";
+import { menu } from "../shared/menu.js";
 import {
   badge,
   button,
@@ -40,9 +40,9 @@ import {
   toast,
   toastProblem,
   when,
-} from "./parts.js";
-import { lastChange, undo } from "./plan.js";
-import { lookAgain, may, mayOn, mayScan } from "./session.js";
+} from "../shared/parts.js";
+import { lastChange, undo } from "../shared/plan.js";
+import { lookAgain, may, mayOn, mayScan } from "../shared/session.js";
 
 /** A dump shows this much at first. */
 const DUMP_BYTES = 16_384;

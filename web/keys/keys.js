@@ -1,22 +1,22 @@
 // The page of the keys: the tree of folders, the open folder, and the open key.
 
 import { compareView } from "./compare.js";
-import { fill, h } from "./dom.js";
+import { fill, h } from "../shared/dom.js";
 import { configureFolder, deleteFolder, exportFolder } from "./folder-dialogs.js";
 import { importFolder } from "./folder-import.js";
 import { folderTree } from "./folder-tree.js";
-import { visible } from "./format.js";
-import { historyView, rollBackToTime } from "./history.js";
-import { unescapeKey } from "./key-bytes.js";
+import { visible } from "../shared/format.js";
+import { historyView, rollBackToTime } from "../shared/history.js";
+import { unescapeKey } from "../shared/key-bytes.js";
 import { newKey } from "./key-dialogs.js";
 import { isPattern, keyList } from "./key-list.js";
 import { keyPanel } from "./key-panel.js";
-import { foldersOf, hash, loadPrefixes, readable } from "./key-store.js";
-import { live } from "./live.js";
-import { menu } from "./menu.js";
-import { button, copy, hasFocus, markCurrent, redraw, tabs } from "./parts.js";
-import { may, mayAnywhere, mayOn, mayScan } from "./session.js";
-import { watchKeys } from "./watch.js";
+import { foldersOf, hash, loadPrefixes, readable } from "../shared/key-store.js";
+import { live } from "../shared/live.js";
+import { menu } from "../shared/menu.js";
+import { button, copy, hasFocus, markCurrent, redraw, tabs } from "../shared/parts.js";
+import { may, mayAnywhere, mayOn, mayScan } from "../shared/session.js";
+import { watchKeys } from "../shared/watch.js";
 
 /** How soon a folder shows changes; a search goes through all keys again, and so takes longer. */
 const FOLLOW_MS = 1000;

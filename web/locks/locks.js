@@ -1,12 +1,12 @@
 // Locks and leases: who holds a key, who waits for it, and for how long.
 
-import { get, keyUrl, path, query, remove } from "./api.js";
-import { fill, h } from "./dom.js";
-import { asText, fromBase64, many, span, visible, whole } from "./format.js";
-import { menu } from "./menu.js";
-import { card, confirm, empty, pagedList, pageHead, table, toast } from "./parts.js";
-import { hash, folderOf } from "./key-store.js";
-import { may, mayOn } from "./session.js";
+import { get, keyUrl, path, query, remove } from "../shared/api.js";
+import { fill, h } from "../shared/dom.js";
+import { asText, fromBase64, many, span, visible, whole } from "../shared/format.js";
+import { menu } from "../shared/menu.js";
+import { card, confirm, empty, pagedList, pageHead, table, toast } from "../shared/parts.js";
+import { hash, folderOf } from "../shared/key-store.js";
+import { may, mayOn } from "../shared/session.js";
 
 /** How often the page asks who holds what. */
 const LOAD_EVERY_MS = 3000;

@@ -1,7 +1,7 @@
 // A chart of the last minutes: lines over clock time, with a readout that follows pointer and arrow keys.
 
-import { announce, fill, h, setText, svg, uniqueId } from "./dom.js";
-import { clock, moment, zone } from "./format.js";
+import { announce, fill, h, setText, svg, uniqueId } from "../shared/dom.js";
+import { clock, moment, zone } from "../shared/format.js";
 
 const HEIGHT = 176;
 const TOP = 16;

@@ -1,6 +1,6 @@
 // The figures of all members, and their averages over the whole cluster.
 
-import { follow } from "./stream.js";
+import { follow } from "../shared/stream.js";
 
 /** Samples that are kept of each member: ten minutes. */
 const SAMPLES_MAX = 600;

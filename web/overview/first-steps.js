@@ -1,8 +1,8 @@
 // The next steps that the overview offers on an empty cluster. They stay in the tab until they are dismissed.
 
-import { h } from "./dom.js";
-import { button } from "./parts.js";
-import { may, mayAnywhere } from "./session.js";
+import { h } from "../shared/dom.js";
+import { button } from "../shared/parts.js";
+import { may, mayAnywhere } from "../shared/session.js";
 
 const STARTED = "vaylix-first-steps";
 

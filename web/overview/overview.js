@@ -1,11 +1,11 @@
 // The health, the size and the load of the whole cluster.
 
-import { archiveState } from "./archive.js";
+import { archiveState } from "../shared/archive.js";
 import { chart } from "./chart.js";
-import { fill, h } from "./dom.js";
+import { fill, h } from "../shared/dom.js";
 import { followMembers, latencyPoints, requestPoints } from "./figures.js";
 import { firstSteps } from "./first-steps.js";
-import { ago, bytes, compact, many, micros, relative, span, visible, whole } from "./format.js";
+import { ago, bytes, compact, many, micros, relative, span, visible, whole } from "../shared/format.js";
 import {
   FREE_PART_MIN,
   isLeaderless,
@@ -19,8 +19,8 @@ import {
   reasonText,
   tolerance,
   verdict,
-} from "./health.js";
-import { isStale, live, subscribe } from "./live.js";
+} from "../shared/health.js";
+import { isStale, live, subscribe } from "../shared/live.js";
 import {
   badge,
   card,
@@ -33,8 +33,8 @@ import {
   redraw,
   tile,
   timestamp,
-} from "./parts.js";
-import { nodeLabel } from "./session.js";
+} from "../shared/parts.js";
+import { nodeLabel } from "../shared/session.js";
 
 /** Older figures of a member are not shown. */
 const FIGURES_AGE_MS_MAX = 10_000;

@@ -1,7 +1,7 @@
 // How the pages name, read and guard keys.
 
 import { get, keyUrl, query, Refusal } from "./api.js";
-import { matches, visible } from "./format.js";
+import { matches, parseSpan, visible } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { session } from "./session.js";
 import { listen } from "./stream.js";
@@ -47,6 +47,16 @@ export const readable = () =>
 /** The refusal of an input that the page does not send. */
 export const invalid = (detail, advice) =>
   new Refusal({ status: 400, code: "SRV-030", title: "Invalid Arguments", detail, advice, retry: "never" });
+
+/** The milliseconds of a duration in a field; empty is none. */
+export function spanOf(text) {
+  const ms = text.trim() === "" ? 0 : parseSpan(text);
+  if (ms > 0 || text.trim() === "") return ms;
+  throw invalid(
+    `"${text}" is not a duration or a time in the future`,
+    "Enter a duration such as 90 s, 15 minutes or 1 d 12 h, or a time such as 2030-12-31 18:00.",
+  );
+}
 
 /** The entry of a key, or null. A secret has its value only with `reveal`, which the node audits. */
 export async function readKey(key, reveal = false) {

@@ -91,13 +91,12 @@ pub(super) fn others() -> [(Route, MethodRouter); 8] {
 }
 
 /// The services of the gRPC library, and paths that do not exist. `*` stands for any rest.
-static UNNAMED: [(&str, Route); 8] = [
+static UNNAMED: [(&str, Route); 7] = [
     ("/grpc.health.v1.Health/Check", PROBE),
     ("/grpc.health.v1.Health/List", PROBE),
     ("/grpc.health.v1.Health/*", Route { is_traced: false, ..PUBLIC }),
     // Requests and responses alternate.
     ("/grpc.reflection.*", Route { body_bytes_max: None, ..PUBLIC }),
-    ("/console/*", Route { audience: Audience::Public, ..UNKNOWN }),
     ("/v1/keys/*", Route { has_key: true, ..UNKNOWN }),
     ("/v1/locks/*", Route { has_key: true, ..UNKNOWN }),
     ("/v1/waiters/*", Route { has_key: true, ..UNKNOWN }),
@@ -143,6 +142,9 @@ impl Route {
     }
 
     fn matches(&self, path: &str) -> bool {
+        if let Some((start, _)) = self.path.split_once("{*") {
+            return path.starts_with(start);
+        }
         let (parts, given) = (self.path.split('/'), path.split('/'));
         parts.clone().zip(given.clone()).all(|(part, given)| part.starts_with('{') || part == given)
             && parts.count() == given.count()
@@ -277,7 +279,7 @@ mod tests {
         assert_eq!(described("/v1/keys/secret"), "/v1/keys/{key}");
         assert_eq!(described("/v1/locks/secret"), "/v1/locks/{key}");
         assert_eq!(described("/v1/users/al"), "/v1/users/al");
-        assert_eq!(route("/console/app.js"), "/console/{file}");
+        assert_eq!(route("/console/keys/keys.js"), "/console/{*file}");
         assert_eq!(route("/"), "/");
         let unknown = [
             "",

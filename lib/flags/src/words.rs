@@ -1,6 +1,6 @@
 //! Translates a flag's targeting into sentences. An expression that has no exact wording is shown as JSON.
 //!
-//! `web/flag-logic.js` does the same for the console.
+//! `web/flags/flag-logic.js` does the same for the console.
 
 use serde_json::Value;
 

@@ -236,8 +236,10 @@ fn the_page_is_served_with_security_headers() {
     assert_eq!((known.status, known.body.len()), (304, 0));
     assert_eq!(http::request(admin_address(&server), "HEAD", "/", &[], b"").unwrap().status, 200);
     assert_eq!(http::request(admin_address(&server), "POST", "/", &[], b"").unwrap().status, 405);
-    for path in ["/console/", "/console/nothing.js", "/console/..%2FCargo.toml", "/console/a/b"] {
-        assert_eq!(http::get(admin_address(&server), path).unwrap().status, 404, "{path}");
+    assert_eq!(http::get(admin_address(&server), "/console/keys/keys.js").unwrap().status, 200);
+    for name in ["", "nothing.js", "..%2FCargo.toml", "a/b", "keys", "keys/../../Cargo.toml"] {
+        let response = http::get(admin_address(&server), &format!("/console/{name}")).unwrap();
+        assert_eq!(response.status, 404, "{name}");
     }
 
     // Whatever a value holds, a browser that is sent to it shows text of a kind that runs nothing.

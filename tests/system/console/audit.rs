@@ -63,7 +63,7 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
 fn an_unknown_outcome_is_no_refusal() {
     let scene = Scene::logged_in();
     let refused = scene.browser.script(
-        "const url = new URL('audit-words.js', document.querySelector('script[type=module]').src);
+        "const url = new URL('audit/audit-words.js', document.querySelector('script[type=module]').src);
          return import(url).then(({ eventWords }) => ['SRV-017', 'SRV-035', 'SRV-036'].filter((errorCode) =>
              eventWords({ eventType: 'apply', status: 'error', errorCode }).includes('Rejected: ')));",
         &[],

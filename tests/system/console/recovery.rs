@@ -114,7 +114,7 @@ fn a_page_with_a_missing_file_reloads() {
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
     browser.chromium("Network.enable", &json!({}));
-    browser.chromium("Network.setBlockedURLs", &json!({ "urls": ["*/console/format.js"] }));
+    browser.chromium("Network.setBlockedURLs", &json!({ "urls": ["*/console/shared/format.js"] }));
     browser.open(&node.url());
     browser.await_text("#app", "Loading");
     browser.chromium("Network.setBlockedURLs", &json!({ "urls": [] }));

@@ -57,7 +57,7 @@ fn no_time_in_a_gap_can_be_chosen() {
     let browser = &node.browser;
     browser.await_element("#page-title");
     browser.script(
-        "return import('/console/timeline.js').then(({ timeline }) => {
+        "return import('/console/backups/timeline.js').then(({ timeline }) => {
            const hour = 3_600_000;
            const start = Math.floor(Date.now() / 1000) * 1000 - 100 * hour;
            window.hours = [];

@@ -1,4 +1,4 @@
-//! Turns the totals and samples of all members into the load of the cluster. `web/activity.js` does the same.
+//! Turns the totals and samples of all members into the load of the cluster. `web/activity` does the same.
 
 use std::collections::{BTreeMap, VecDeque};
 
