@@ -99,7 +99,7 @@ impl Node {
         Self::start_clustered(config, Arc::new(NoPeers))
     }
 
-    /// Like [`Node::start`], with a transport to reach peers.
+    /// Like [`Node::start`], with a transport to reach peers. The simulation starts its nodes here too.
     ///
     /// # Errors
     /// As [`Node::start`].

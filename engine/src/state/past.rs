@@ -20,7 +20,7 @@ use crate::etcd::{Refusal, Span};
 /// Events that are read under one lock of the history: writers wait meanwhile.
 const EVENTS_AT_ONCE: usize = 256;
 
-/// The history up to the revision of a view. It is no part of the state, and differs between nodes.
+/// The history up to the revision of a view. It differs between nodes, so applying an entry never reads it.
 #[derive(Clone, Default)]
 pub(super) struct Past {
     /// Every event after this revision is here, and no other.

@@ -1,4 +1,4 @@
-//! The decisions about the archive as the source. The local node restores it.
+//! Plans a restore of the archive on this node. Without `--at`, it never replaces a survivor's later entries.
 
 use crate::recover::{ARCHIVE_SILENCE_MS, ArchiveChoice, Archived, Extent, FromArchive, Listed, Wanted};
 use crate::{ClusterId, Seed};
