@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from vaylix._connection import CLUSTER_ID, EXPLAINED_DENIALS, FORWARDING, REVISIONS, Connection, Settings, closed
-from vaylix._lane import Call, Lane
 from vaylix._machine import Machine, Stage
 from vaylix._members import Members
+from vaylix._request_channel import Call, RequestChannel
 from vaylix._route import Route
 from vaylix._url import Endpoint
 from vaylix.commands import Command
@@ -189,18 +189,18 @@ class FakeServer:
 
 
 class Caller(FakeServer):
-    """A lane, and the servers that it meets."""
+    """A channel, and the servers that it meets."""
 
     def __init__(self, servers: int = 2, members: Members | None = None, **changed: Any) -> None:
         self.members = members_of(servers) if members is None else members
-        self.lane = Lane(settings(**changed), Route(self.members, follows_leader=True))
-        super().__init__(self.lane)
+        self.channel = RequestChannel(settings(**changed), Route(self.members, follows_leader=True))
+        super().__init__(self.channel)
 
     def call(self, command: Command[Any], patience: float = float("inf")) -> Call:
         """Begins a call."""
-        call = Call(command, self.now, self.lane.settings.timeout, self.members.era_of_numbers)
+        call = Call(command, self.now, self.channel.settings.timeout, self.members.binding_of_numbers)
         call.patience = patience
-        self.lane.submit(call)
+        self.channel.submit(call)
         return call
 
     def register(self) -> None:

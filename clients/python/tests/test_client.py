@@ -281,8 +281,8 @@ def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: p
     monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
     with vaylix.connect(restartable.url()) as db:
-        lane = db._runtime.reads.lane
-        connection = lane.connection
+        channel = db._runtime.reads.channel
+        connection = channel.connection
         node.freeze()
 
         def is_noticed() -> bool:
@@ -290,7 +290,7 @@ def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: p
             time.sleep(IDLE_SECONDS * 1.1)
             with pytest.raises(vaylix.UnavailableError):
                 db.call(commands.get("n"), timeout=0.1)
-            return lane.connection is not connection
+            return channel.connection is not connection
 
         eventually(is_noticed)
         node.thaw()

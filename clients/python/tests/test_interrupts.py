@@ -85,12 +85,12 @@ def test_an_interrupt_does_not_lose_the_call_of_the_thread_that_reads(
     db: Client, server: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interrupt comes while this thread holds the other thread's call."""
-    lane = db._runtime.writes.lane
+    channel = db._runtime.writes.channel
     db.increment("interrupts/reader")
 
     def lose_calls(_: float) -> bool:
-        lane.disconnect(closed())
-        lane.waiting.clear()
+        channel.disconnect(closed())
+        channel.waiting.clear()
         raise Interrupted
 
     counted = []
@@ -98,8 +98,8 @@ def test_an_interrupt_does_not_lose_the_call_of_the_thread_that_reads(
     server.nodes[0].freeze()
     try:
         reader.start()
-        eventually(lambda: lane.connection is not None and lane.connection.sent)
-        monkeypatch.setattr(lane, "push", lose_calls)
+        eventually(lambda: channel.connection is not None and channel.connection.sent)
+        monkeypatch.setattr(channel, "push", lose_calls)
         with pytest.raises(Interrupted):
             db.increment("interrupts/main")
     finally:

@@ -14,8 +14,8 @@ from support import SECONDS_MAX, eventually, in_threads
 import vaylix
 import vaylix.aio
 from vaylix import Client, commands, key
-from vaylix._era import Era
-from vaylix._term import Term
+from vaylix._cluster_binding import ClusterBinding
+from vaylix._lease_timer import LeaseTimer
 from vaylix._turns import Queue, Turn
 
 TTL = 2.0
@@ -26,15 +26,15 @@ KEPT_TTL = 10.0
 
 
 def test_a_lease_is_lost_before_it_can_end() -> None:
-    term = Term(10, begun=100, era=Era())
-    assert term.renew_at == pytest.approx(103.33, abs=0.01)
-    assert term.lost_at == 109
-    assert not term.is_lost(108.9)
-    assert term.is_lost(109)
-    term.renew(sent=105)
-    assert term.lost_at == 114
-    term.is_over = True
-    assert term.is_lost(105)
+    timer = LeaseTimer(10, begun=100, binding=ClusterBinding())
+    assert timer.renew_at == pytest.approx(103.33, abs=0.01)
+    assert timer.lost_at == 109
+    assert not timer.is_lost(108.9)
+    assert timer.is_lost(109)
+    timer.renew(sent=105)
+    assert timer.lost_at == 114
+    timer.is_over = True
+    assert timer.is_lost(105)
 
 
 def test_keys_end_with_their_lease(db: Client) -> None:

@@ -7,8 +7,8 @@ import pytest
 from support import ACCEPTS, OURS, THEIRS, Caller, bytes32, health, members_of, recovered, str16
 
 from vaylix import DeniedError, OutcomeUnknownError, UnavailableError, commands, key
+from vaylix._cluster_binding import ClusterBinding, Issued
 from vaylix._connection import CLUSTER_ID
-from vaylix._era import Era, Issued
 from vaylix._members import Whereabouts
 from vaylix._url import Endpoint
 from vaylix.txn import txn
@@ -38,7 +38,7 @@ def test_a_server_that_hangs_holds_up_the_next_for_a_moment_only() -> None:
     assert client.requests() == [], "only the winner gets a login"
     client.connection = winner
     client.log_in(role="leader")
-    assert client.lane.connections() == [winner]
+    assert client.channel.connections() == [winner]
     assert [str(server) for server in client.members.in_order(False, 0)] == ["db:2", "db:3", "db:1"]
 
 
@@ -50,19 +50,19 @@ def test_an_address_that_hangs_is_tried_again_and_a_slow_one_still_wins() -> Non
     for _ in range(4):
         client.connecting()
         assert 1 <= client.now - begun < 1.5
-        assert client.lane.connections() == [first, client.connection]
+        assert client.channel.connections() == [first, client.connection]
         begun = client.now
     client.connection = first
     client.greet()
     client.log_in(role="leader")
-    assert client.lane.connections() == [first]
+    assert client.channel.connections() == [first]
 
 
 def test_a_renewal_leaves_a_silent_server_early_and_tries_it_last() -> None:
     client = reading(servers=1, members="db:1,db:2,db:3")
     client.call(commands.renew_lease(7), patience=1.25)
     client.pass_time(1.2)
-    assert client.lane.connection is client.connection
+    assert client.channel.connection is client.connection
     client.pass_time(0.06)
     assert [client.connecting() for _ in range(3)] == ["db:2", "db:3", "db:1"]
 
@@ -76,22 +76,22 @@ def test_a_renewal_waits_three_round_trips_of_a_slow_link() -> None:
     client.pass_time(0.6)
     client.log_in(role="leader")
     client.pass_time(1.75)
-    assert client.lane.connection is client.connection
+    assert client.channel.connection is client.connection
     client.pass_time(0.1)
-    assert client.connection not in client.lane.connections()
+    assert client.connection not in client.channel.connections()
 
 
 def test_a_slow_login_does_not_make_renewals_patient_for_good() -> None:
     client = reading()
-    client.lane.round_trip = 1.0
+    client.channel.round_trip = 1.0
     client.pass_time(3.1)
     client.call(commands.renew_lease(7), patience=0.5)
     client.answer(client.requests()[0], health(role="leader"))
     client.pass_time(0.6)
-    assert client.connection not in client.lane.connections()
+    assert client.connection not in client.channel.connections()
 
 
-def test_both_lanes_know_the_members_and_the_leader() -> None:
+def test_both_channels_know_the_members_and_the_leader() -> None:
     reads = reading(servers=1, role="follower", leader="db:3", members="db:1,db:2,db:3")
     assert reads.accept() == "db:3"
     writes = Caller(members=reads.members)
@@ -108,7 +108,7 @@ def test_a_leader_that_cannot_be_reached_delays_no_call() -> None:
             client.answer(request, bytes32(b"v") if request.opcode == 0x03 else struct.pack(">I", 0))
         assert call.result() == b"v"
         client.pass_time(1)
-    assert client.lane.connection is follower
+    assert client.channel.connection is follower
 
 
 def test_a_command_about_one_node_waits_for_the_leader() -> None:
@@ -147,13 +147,13 @@ def test_a_node_that_has_not_joined_is_not_ready_and_only_a_named_cluster_refuse
     client.connecting()
     client.greet(ACCEPTS & ~CLUSTER_ID)
     assert client.requests() == []
-    assert not client.members.era.is_over
+    assert not client.members.binding.is_over
 
 
 def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
     client = Caller(servers=4)
     sent, first = client.sent(commands.incr("sent"), members="db:1,db:9")
-    old = client.members.era
+    old = client.members.binding
     client.lose()
     unsent = client.call(commands.set("unsent", 1, if_revision=5))
     for _ in range(2):
@@ -162,7 +162,7 @@ def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
         assert client.requests() == []
     client.connecting()
     client.greet(cluster=THEIRS)
-    assert client.members.era is old
+    assert client.members.binding is old
     client.now += 2
     client.accept(cluster=THEIRS)
     assert (old.is_over, len(client.members)) == (True, 4)
@@ -192,7 +192,7 @@ def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
 )
 def test_only_the_last_hello_makes_another_cluster_the_own(hellos: list[tuple[float, int, bytes]]) -> None:
     members = reading(servers=1, members="db:1,db:2,db:3").members
-    old = members.era
+    old = members.binding
     for now, port, cluster in hellos[:-1]:
         if cluster == OURS:
             assert members.admit(Endpoint("db", port), cluster, now) is old
@@ -281,7 +281,7 @@ def test_a_client_stays_with_a_follower_when_the_address_of_the_leader_leads_els
         question, read = client.requests()
         client.answer(question, health(**fields))
         client.answer(read, bytes32(b"v"))
-    assert client.members.era.cluster == OURS
+    assert client.members.binding.cluster == OURS
 
 
 def test_leases_and_tokens_of_another_cluster_never_match() -> None:
@@ -290,11 +290,11 @@ def test_leases_and_tokens_of_another_cluster_never_match() -> None:
         steps: list[commands.Command[Any]] = [commands.get("a"), commands.set("b", 1, lease=lease)]
         return txn(when, steps, steps)
 
-    ended = Era()
+    ended = ClusterBinding()
     ended.is_over = True
-    for era, lease, token in [(ended, 0, NEVER), (Era(THEIRS), 0, NEVER), (None, 7, 9)]:
+    for binding, lease, token in [(ended, 0, NEVER), (ClusterBinding(THEIRS), 0, NEVER), (None, 7, 9)]:
         client = reading()
-        issued = [Issued.of(number, era or client.members.era) for number in (7, 9)]
+        issued = [Issued.of(number, binding or client.members.binding) for number in (7, 9)]
         client.call(transaction(*issued))
         client.call(commands.renew_lease(issued[0]))
         client.register()

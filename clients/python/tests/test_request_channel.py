@@ -1,4 +1,4 @@
-"""What a lane does when servers fail, without sockets and without waiting."""
+"""What a channel does when servers fail, without sockets and without waiting."""
 
 import struct
 from typing import Any
@@ -179,7 +179,7 @@ def test_a_silent_server_is_left_and_reads_are_repeated() -> None:
     client = Caller()
     call, _ = client.sent(commands.get("k"))
     client.pass_time(3.9)
-    assert client.lane.connection is not None
+    assert client.channel.connection is not None
     client.now += 0.2
     client.connecting()
     client.lose(local(UnavailableError, "TRN-013", "refused"))
@@ -205,8 +205,8 @@ def test_a_caller_is_told_when_its_time_is_over() -> None:
     assert len(client.requests()) == 1
     for _ in range(3):
         client.pass_time(0.2)
-        assert client.lane.connection is not None
-        client.lane.connection.heard_at = client.now
+        assert client.channel.connection is not None
+        client.channel.connection.heard_at = client.now
     with pytest.raises(UnavailableError, match="in time"):
         slow.result()
 
@@ -292,12 +292,12 @@ def test_an_answer_to_another_request_ends_the_connection() -> None:
     client = Caller()
     _, request = client.sent(commands.get("k"))
     client.answer(request._replace(id=bytes(16)), bytes32(b"v"))
-    assert client.lane.connection is None
+    assert client.channel.connection is None
     client.accept()
     assert len(client.requests()) == 1
 
 
-def test_the_lane_goes_to_the_leader_when_it_has_changed() -> None:
+def test_the_channel_goes_to_the_leader_when_it_has_changed() -> None:
     client = Caller()
     _, request = client.sent(commands.get("k"))
     client.answer(request, bytes32(b"v"))
@@ -308,7 +308,7 @@ def test_the_lane_goes_to_the_leader_when_it_has_changed() -> None:
     client.answer(question, health(role="follower", leader="db:2", members="db:1,db:2,db:3"))
     client.answer(read, bytes32(b"v"))
     assert client.accept() == "db:2"
-    assert client.lane.connections() == [client.connection]
+    assert client.channel.connections() == [client.connection]
     assert len(client.members) == 3
 
 
@@ -331,7 +331,7 @@ def test_many_calls_of_which_some_are_lost_are_each_answered_once() -> None:
     seed = 7
     while not all(call.is_done for call in calls):
         client.now += 1 / 64
-        if client.lane.connection is None:
+        if client.channel.connection is None:
             client.accept()
         for request in client.requests():
             if request.opcode != INCR:

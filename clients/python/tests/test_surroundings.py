@@ -22,7 +22,7 @@ from support import REPOSITORY, SECONDS_MAX, eventually
 
 import vaylix
 import vaylix.aio
-from vaylix import Client, _tenure, _term, commands
+from vaylix import Client, _lease_keeper, _lease_timer, commands
 from vaylix._feed import Feed
 
 LONG_TTL = 600
@@ -276,7 +276,7 @@ def test_a_lock_is_not_lost_when_a_slow_server_has_granted_it(db: Client, monkey
             delayed.pop()
         return await call(command, timeout)
 
-    monkeypatch.setattr(_tenure, "clock", lambda: _term.clock() + passed[0])
+    monkeypatch.setattr(_lease_keeper, "clock", lambda: _lease_timer.clock() + passed[0])
     monkeypatch.setattr(db._runtime, "call", slow_call)
     with db.lock("slow", ttl=LONG_TTL) as lock:
         assert not delayed
