@@ -11,6 +11,7 @@ GO_CLIENT = {
     "go-get-1": "Range, 1 client",
     "go-get-1000": "Range, 1,000 clients",
     "go-renew": "lease renewals",
+    "go-lock": "ten clients of one lock",
     "go-watch-one": "Put to 1,000 watches of one key, 8 clients",
     "go-watch-many": "Put among 10,000 watches",
 }

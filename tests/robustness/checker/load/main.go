@@ -33,7 +33,7 @@ const (
 )
 
 var (
-	workload    = flag.String("workload", "put", "put, get, update, lock, renew, watch, fill, verify, steady or fleet")
+	workload    = flag.String("workload", "put", "put, get, update, lock, contend, renew, watch, fill, verify, steady or fleet")
 	clients     = flag.Int("clients", 1, "clients, each with one call at a time")
 	connections = flag.Int("connections", 1, "instances of etcd's client that they share; each dials every node")
 	keys        = flag.Int("keys", 1000, "number of keys; they are written before the measurement")

@@ -61,6 +61,9 @@ func prepare() load {
 		var revocations sync.WaitGroup
 		newCall = func(client *clientv3.Client, number int) call { return locker(client, number, &revocations) }
 		result.finish = func(int) { revocations.Wait() }
+	case "contend":
+		lock := newSharedLock(shared[0], revision)
+		newCall, result.finish = lock.contender, lock.checkWrites
 	case "renew":
 		newCall = renewer
 	case "watch":
@@ -164,6 +167,50 @@ func locker(client *clientv3.Client, number int, revocations *sync.WaitGroup) ca
 		check(mutex.Lock(ctx))
 		check(mutex.Unlock(ctx))
 		revocations.Go(func() { check(session.Close()) })
+	}
+}
+
+// sharedLock is one lock that all clients compete for. A call waits for it and releases it.
+type sharedLock struct {
+	name   string
+	isHeld atomic.Bool
+	// The revision at which the last holder joined the queue.
+	lastJoined atomic.Int64
+	observer   *clientv3.Client
+	// The revision before the first call.
+	revision int64
+}
+
+func newSharedLock(observer *clientv3.Client, revision int64) *sharedLock {
+	// Each run has a new name, for the same reason as in locker.
+	return &sharedLock{name: keyName(0) + "/" + rand.Text(), observer: observer, revision: revision}
+}
+
+func (l *sharedLock) contender(client *clientv3.Client, _ int) call {
+	session, err := concurrency.NewSession(client)
+	check(err)
+	mutex := concurrency.NewMutex(session, l.name)
+	return func() {
+		check(mutex.Lock(ctx))
+		if l.isHeld.Swap(true) {
+			log.Fatal("two clients hold the lock")
+		}
+		isOwner := mutex.IsOwner()
+		joined := isOwner.GetCompare().GetCreateRevision()
+		if earlier := l.lastJoined.Swap(joined); earlier >= joined {
+			log.Fatalf("the contender of revision %d got the lock after that of revision %d", joined, earlier)
+		}
+		l.isHeld.Store(false)
+		check(mutex.Unlock(ctx))
+	}
+}
+
+// checkWrites expects each call to have created one key and deleted it.
+func (l *sharedLock) checkWrites(calls int) {
+	response, err := l.observer.Get(ctx, l.name, clientv3.WithPrefix())
+	check(err)
+	if writes := response.Header.Revision - l.revision; response.Count != 0 || writes != 2*int64(calls) {
+		log.Fatalf("%d calls made %d writes and left %d keys", calls, writes, response.Count)
 	}
 }
 
