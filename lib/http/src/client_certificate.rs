@@ -122,7 +122,7 @@ impl ClientCertificate {
             *verified_at = Instant::now();
             return Ok(());
         }
-        self.place.activity().lapse();
+        self.place.tracker().lapse();
         Err(ErrorReply::new(Code::AuthenticationRequired, LAPSED))
     }
 
@@ -134,7 +134,7 @@ impl ClientCertificate {
         }
         *verified_at = Instant::now();
         if matches!(self.current.borrow().user_of(&self.chain, self.rule), Ok(Some(_))) {
-            self.place.activity().evict();
+            self.place.tracker().evict();
         }
     }
 

@@ -30,9 +30,9 @@ use tokio_util::io::InspectReader;
 use vaylix_fairness::{ProbedSocket, Reset, User};
 use vaylix_tls::SharedTlsConfig;
 
-use crate::activity::{Activity, InProgress};
 use crate::authority::{MendedAuthority, PREFACE};
 use crate::client_certificate::expiry;
+use crate::connection_tracker::{ConnectionTracker, InProgress};
 use crate::gathered::Gathered;
 use crate::grpc_gate;
 use crate::limits::{
@@ -67,7 +67,7 @@ pub(crate) async fn serve_connection<S: Service>(
     place: &Place,
     shared: &Arc<Shared<S>>,
 ) {
-    let activity = place.activity();
+    let tracker = place.tracker();
     let Shared { service, tls, limits, .. } = &**shared;
     let local = match stream.local_addr() {
         Ok(local) => local,
@@ -92,7 +92,7 @@ pub(crate) async fn serve_connection<S: Service>(
                 limit_unsent(&stream);
             }
         };
-        if activity.unless_evicted(timeout_at(deadline, opening)).await.is_some_and(|opened| opened.is_ok()) {
+        if tracker.unless_evicted(timeout_at(deadline, opening)).await.is_some_and(|opened| opened.is_ok()) {
             let conn = service.connect(client());
             serve(probed(stream), &reset, peer, conn, place, shared).await;
         }
@@ -109,7 +109,7 @@ pub(crate) async fn serve_connection<S: Service>(
         started.into_stream(config).await
     };
     let handshake = timeout_at(deadline, Box::pin(handshake));
-    let Some(outcome) = activity.unless_evicted(handshake).await else { return };
+    let Some(outcome) = tracker.unless_evicted(handshake).await else { return };
     match outcome {
         Ok(Ok(stream)) => {
             let (socket, session) = stream.get_ref();
@@ -122,7 +122,7 @@ pub(crate) async fn serve_connection<S: Service>(
             let mut served = Box::pin(serve(stream, &reset, peer, conn, place, shared));
             tokio::select! {
                 () = &mut served => return,
-                () = expiry => activity.lapse(),
+                () = expiry => tracker.lapse(),
             }
             served.await;
         }
@@ -162,12 +162,12 @@ async fn serve<S: Service>(
     place: &Place,
     shared: &Arc<Shared<S>>,
 ) {
-    let activity = place.activity();
+    let tracker = place.tracker();
     let (limits, mut closing) = (&shared.limits, shared.closing.subscribe());
     let service = service_fn({
-        let (activity, shared) = (Arc::clone(activity), Arc::clone(shared));
+        let (tracker, shared) = (Arc::clone(tracker), Arc::clone(shared));
         move |request: http::Request<hyper::body::Incoming>| {
-            let mut in_progress = activity.begin();
+            let mut in_progress = tracker.begin();
             let (shared, conn) = (Arc::clone(&shared), conn.clone());
             let is_http2 = request.version() == http::Version::HTTP_2;
             let mut request =
@@ -201,10 +201,10 @@ async fn serve<S: Service>(
             })
         }
     });
-    let builder = protocols(limits, activity);
-    let stream = InspectReader::new(stream, activity.inspect_reads());
+    let builder = protocols(limits, tracker);
+    let stream = InspectReader::new(stream, tracker.inspect_reads());
     let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
-    let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max, Arc::clone(activity)));
+    let stream = Gathered::new(WriteTimeout::new(stream, limits.write_stall_max, Arc::clone(tracker)));
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream.clone()), service));
     // The streams of HTTP/2 have tasks of their own, and this one reads and writes their bytes.
     let for_user = stream.drive(|context| {
@@ -214,12 +214,12 @@ async fn serve<S: Service>(
     let ended = tokio::select! {
         ended = for_user => Some(ended),
         _ = closing.wait_for(|closing| *closing) => None,
-        () = activity.expired(limits) => None,
+        () = tracker.expired(limits) => None,
     };
     let ended = match ended {
         Some(ended) => ended,
         // Its place is taken, and waiting for such clients would let them use up the file descriptors.
-        None if activity.is_evicted_unused() => Ok(()),
+        None if tracker.is_evicted_unused() => Ok(()),
         None => {
             // Announces the end, finishes the requests in progress, and does not wait long for the client to confirm.
             // Before the first request the protocol is unknown, so nothing is sent.
@@ -227,18 +227,18 @@ async fn serve<S: Service>(
             let grace = async {
                 if *closing.borrow() {
                     // The grace that follows is for the last bytes, whether the requests have finished or not.
-                    _ = timeout(limits.stop_grace, activity.finished()).await;
+                    _ = timeout(limits.stop_grace, tracker.finished()).await;
                 }
                 sleep(limits.shutdown_grace).await;
             };
             tokio::select! {
                 ended = stream.drive(|context| connection.as_mut().poll(context)) => ended,
                 () = grace => Ok(()),
-                () = activity.unreachable() => return reset.arm(),
+                () = tracker.unreachable() => return reset.arm(),
             }
         }
     };
-    if activity.is_dismissed() && timeout(REACTION_TIME_MAX, Box::pin(close(stream.clone()))).await.is_err() {
+    if tracker.is_dismissed() && timeout(REACTION_TIME_MAX, Box::pin(close(stream.clone()))).await.is_err() {
         reset.arm();
     }
     if let Err(error) = ended {
@@ -254,7 +254,7 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 /// The settings of HTTP/1.1 and HTTP/2. The first bytes of a connection decide between them.
-fn protocols(limits: &Limits, activity: &Arc<Activity>) -> auto::Builder<Executor> {
+fn protocols(limits: &Limits, tracker: &Arc<ConnectionTracker>) -> auto::Builder<Executor> {
     let mut builder = auto::Builder::new(Executor { unread_time_max: limits.unread_time_max });
     builder
         .http1()
@@ -265,7 +265,7 @@ fn protocols(limits: &Limits, activity: &Arc<Activity>) -> auto::Builder<Executo
         .keep_alive(true);
     builder
         .http2()
-        .timer(PingTimer { activity: Arc::clone(activity) })
+        .timer(PingTimer { tracker: Arc::clone(tracker) })
         .max_concurrent_streams(limits.streams_per_connection_max)
         .max_header_list_size(limits.head_bytes_max)
         // A client may cancel all its calls while the connection waits for its turn.

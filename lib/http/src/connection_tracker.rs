@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::authority::PREFACE;
 use crate::limits::{Limits, REACTION_TIME_MAX};
 
-/// The activity of a connection.
-pub(crate) struct Activity {
+/// Tracks the requests and the progress of a connection.
+pub(crate) struct ConnectionTracker {
     state: Mutex<State>,
     evicted: Notify,
     /// Notified when the last request in progress has ended.
@@ -53,7 +53,7 @@ impl State {
     }
 }
 
-impl Default for Activity {
+impl Default for ConnectionTracker {
     fn default() -> Self {
         let state = State {
             in_progress: 0,
@@ -77,7 +77,7 @@ impl Default for Activity {
     }
 }
 
-impl Activity {
+impl ConnectionTracker {
     /// Since when the server has had nothing to do for the connection, or could send it nothing; none otherwise.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         let state = self.state.lock();
@@ -163,14 +163,14 @@ impl Activity {
     /// A function that takes all bytes from the client, and notes their arrival and whether they begin with the preface
     /// of HTTP/2.
     pub(crate) fn inspect_reads(self: &Arc<Self>) -> impl FnMut(&[u8]) + Send + use<> {
-        let activity = Arc::clone(self);
+        let tracker = Arc::clone(self);
         // `None` once the protocol is known.
         let mut missing = Some(PREFACE);
         move |bytes: &[u8]| {
-            activity.has_reacted.store(true, Ordering::Relaxed);
+            tracker.has_reacted.store(true, Ordering::Relaxed);
             let Some(expected) = missing else { return };
             if bytes.starts_with(expected) {
-                activity.state.lock().is_http2 = true;
+                tracker.state.lock().is_http2 = true;
                 missing = None;
             } else {
                 missing = expected.strip_prefix(bytes);
@@ -184,7 +184,7 @@ impl Activity {
             state.in_progress += 1;
             state.has_begun = true;
         });
-        InProgress { activity: Arc::clone(self), is_unread: false }
+        InProgress { tracker: Arc::clone(self), is_unread: false }
     }
 
     /// Notes that a write waits for the client, until `deadline` at most.
@@ -250,7 +250,7 @@ impl Activity {
 
 /// A request in progress.
 pub(crate) struct InProgress {
-    activity: Arc<Activity>,
+    tracker: Arc<ConnectionTracker>,
     is_unread: bool,
 }
 
@@ -259,7 +259,7 @@ impl InProgress {
     /// so each piece starts the timeout again, from `grace_end`.
     pub(crate) fn wait_for_client(&mut self, grace_end: Instant) {
         let was_unread = std::mem::replace(&mut self.is_unread, true);
-        self.activity.update(|state| {
+        self.tracker.update(|state| {
             state.unread += usize::from(!was_unread);
             state.grace_end = state.grace_end.max(grace_end);
         });
@@ -268,14 +268,14 @@ impl InProgress {
     /// The response has nothing to send yet.
     pub(crate) fn wait_for_service(&mut self) {
         if std::mem::take(&mut self.is_unread) {
-            self.activity.update(|state| state.unread -= 1);
+            self.tracker.update(|state| state.unread -= 1);
         }
     }
 }
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.activity.update(|state| {
+        self.tracker.update(|state| {
             state.unread -= usize::from(self.is_unread);
             state.in_progress -= 1;
         });
@@ -288,25 +288,25 @@ mod tests {
 
     const KEEPING: Limits = Limits { keeps_idle_http2: true, ..Limits::DEFAULT };
 
-    fn after_reading(bytes: &[u8], piece_len: usize) -> Arc<Activity> {
-        let activity = Arc::new(Activity::default());
-        bytes.chunks(piece_len).for_each(activity.inspect_reads());
-        activity
+    fn after_reading(bytes: &[u8], piece_len: usize) -> Arc<ConnectionTracker> {
+        let tracker = Arc::new(ConnectionTracker::default());
+        bytes.chunks(piece_len).for_each(tracker.inspect_reads());
+        tracker
     }
 
     #[test]
     fn an_idle_connection_of_http2_can_be_kept_until_it_is_evicted() {
         for piece_len in [1, 7, 1000] {
-            let activity = after_reading(&[PREFACE, b"settings"].concat(), piece_len);
-            assert_eq!(activity.deadline(&KEEPING), None);
-            assert!(activity.deadline(&Limits::DEFAULT).is_some());
-            assert!(activity.idle_since().is_some(), "a full listener may evict it");
+            let tracker = after_reading(&[PREFACE, b"settings"].concat(), piece_len);
+            assert_eq!(tracker.deadline(&KEEPING), None);
+            assert!(tracker.deadline(&Limits::DEFAULT).is_some());
+            assert!(tracker.idle_since().is_some(), "a full listener may evict it");
 
-            let mut request = activity.begin();
+            let mut request = tracker.begin();
             request.wait_for_client(Instant::now());
-            assert!(activity.deadline(&KEEPING).is_some(), "its responses must be read");
+            assert!(tracker.deadline(&KEEPING).is_some(), "its responses must be read");
             drop(request);
-            assert_eq!(activity.deadline(&KEEPING), None);
+            assert_eq!(tracker.deadline(&KEEPING), None);
         }
     }
 
@@ -314,9 +314,9 @@ mod tests {
     fn a_connection_without_the_whole_preface_times_out() {
         let of_http1 = [b"POST / HTTP/1.1\r\n", PREFACE].concat();
         for bytes in [&PREFACE[..0], &PREFACE[..PREFACE.len() - 1], &of_http1[..]] {
-            let activity = after_reading(bytes, 1);
-            let expected = activity.idle_since().unwrap() + KEEPING.handshake_time_max;
-            assert_eq!(activity.deadline(&KEEPING), Some(expected));
+            let tracker = after_reading(bytes, 1);
+            let expected = tracker.idle_since().unwrap() + KEEPING.handshake_time_max;
+            assert_eq!(tracker.deadline(&KEEPING), Some(expected));
         }
     }
 }

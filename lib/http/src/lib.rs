@@ -5,13 +5,13 @@
 //! against which limit depends on the API, so a service applies [`ShareLimit`] and [`PendingBodies`] itself.
 //! A request that waits for a limit before its body has been read must wait in a [`Backlog`].
 
-mod activity;
 mod authority;
 mod backlog;
 mod bearer;
 mod charged_body;
 mod client_certificate;
 mod connection;
+mod connection_tracker;
 mod counted_body;
 mod gathered;
 pub mod grpc;

@@ -136,7 +136,7 @@ impl Socket {
                             if place.was_refused() {
                                 shared.service.report(Failure::Full(peer));
                             }
-                            if place.activity().has_lapsed() {
+                            if place.tracker().has_lapsed() {
                                 shared.service.report(Failure::Lapsed(peer));
                             }
                             place.leave();

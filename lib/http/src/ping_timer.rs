@@ -12,13 +12,13 @@ use std::time::Duration;
 use pin_project_lite::pin_project;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::activity::Activity;
+use crate::connection_tracker::ConnectionTracker;
 use crate::limits::PING_TIME_MAX;
 
 /// Delays a ping, and its timeout, until [`PING_TIME_MAX`] after a blocked write has last continued. hyper uses the
 /// timer of HTTP/2 for nothing else.
 pub(crate) struct PingTimer {
-    pub(crate) activity: Arc<Activity>,
+    pub(crate) tracker: Arc<ConnectionTracker>,
 }
 
 impl hyper::rt::Timer for PingTimer {
@@ -28,7 +28,7 @@ impl hyper::rt::Timer for PingTimer {
 
     fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {
         let sleep = sleep_until(Instant::from_std(deadline));
-        Box::pin(PingSleep { sleep, activity: Arc::clone(&self.activity) })
+        Box::pin(PingSleep { sleep, tracker: Arc::clone(&self.tracker) })
     }
 
     fn now(&self) -> std::time::Instant {
@@ -40,7 +40,7 @@ pin_project! {
     struct PingSleep {
         #[pin]
         sleep: Sleep,
-        activity: Arc<Activity>,
+        tracker: Arc<ConnectionTracker>,
     }
 }
 
@@ -55,7 +55,7 @@ impl Future for PingSleep {
             ready!(this.sleep.as_mut().poll(context));
 
             let deadline = this.sleep.deadline();
-            match this.activity.last_progress().map(|progress| progress + PING_TIME_MAX) {
+            match this.tracker.last_progress().map(|progress| progress + PING_TIME_MAX) {
                 Some(delayed) if delayed > deadline => this.sleep.as_mut().reset(delayed),
                 _ => return Poll::Ready(()),
             }

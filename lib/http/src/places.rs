@@ -11,14 +11,14 @@ use tokio::time::Instant;
 pub use vaylix_fairness::NoPlace;
 use vaylix_fairness::{Claim, Connections, User};
 
-use crate::activity::Activity;
+use crate::connection_tracker::ConnectionTracker;
 use crate::limits::{IDLE_PROTECTION, Limits, PLACES_PER_SILENT_DOWNLOAD, SILENT_AFTER};
 
 /// The open connections.
 #[derive(Clone)]
 pub(crate) struct Places(Arc<Mutex<Table>>);
 
-type Table = Connections<Arc<Activity>>;
+type Table = Connections<Arc<ConnectionTracker>>;
 
 impl Places {
     pub(crate) fn new(places_max: usize) -> Self {
@@ -26,17 +26,17 @@ impl Places {
     }
 
     pub(crate) fn enter(&self, id: u64, address: IpAddr) -> Place {
-        let activity = Arc::new(Activity::default());
-        if let Some(replaced) = self.0.lock().enter(id, User::at(address), Arc::clone(&activity)) {
+        let tracker = Arc::new(ConnectionTracker::default());
+        if let Some(replaced) = self.0.lock().enter(id, User::at(address), Arc::clone(&tracker)) {
             replaced.evict();
         }
         let holder = Mutex::new(Holder { user: User::at(address), claimed: None });
         let loan = Arc::new(Semaphore::new(1));
-        Place(Arc::new(Entry { places: self.clone(), id, activity, holder, loan }))
+        Place(Arc::new(Entry { places: self.clone(), id, tracker, holder, loan }))
     }
 
     pub(crate) fn dismiss_all(&self) {
-        self.0.lock().iter().for_each(|activity| activity.dismiss());
+        self.0.lock().iter().for_each(|tracker| tracker.dismiss());
     }
 
     fn claim(&self, id: u64, claim: Claim) -> Result<(), NoPlace> {
@@ -55,9 +55,9 @@ impl Places {
 /// last, and only while they hold more than their share.
 fn longest_idle(table: &Table, claimant: User) -> Option<u64> {
     let (mut idle, mut silent) = (Vec::new(), Vec::new());
-    for (id, activity) in table.places() {
-        let Some(since) = activity.idle_since() else { continue };
-        if !activity.is_sending() || !table.has_login(id) {
+    for (id, tracker) in table.places() {
+        let Some(since) = tracker.idle_since() else { continue };
+        if !tracker.is_sending() || !table.has_login(id) {
             idle.push((since, id));
         } else if since.elapsed() >= SILENT_AFTER {
             silent.push((since, id));
@@ -81,7 +81,7 @@ pub struct Place(Arc<Entry>);
 struct Entry {
     places: Places,
     id: u64,
-    activity: Arc<Activity>,
+    tracker: Arc<ConnectionTracker>,
     holder: Mutex<Holder>,
     /// Held by the one request of the connection that has [borrowed](crate::ShareLimit::borrow) its permit.
     loan: Arc<Semaphore>,
@@ -101,14 +101,14 @@ impl Place {
     /// The listener is full. The service refuses the request, and the listener then closes the connection.
     pub fn claim(&self, claim: Claim) -> Result<(), NoPlace> {
         vaylix_fairness::work_for(claim.user);
-        let Entry { places, id, activity, holder, .. } = &*self.0;
+        let Entry { places, id, tracker, holder, .. } = &*self.0;
         let mut holder = holder.lock();
         if holder.claimed == Some(Ok(())) && holder.user == claim.user {
             return Ok(());
         }
         let claimed = places.claim(*id, claim);
         *holder = Holder { user: claim.user, claimed: Some(claimed) };
-        claimed.inspect_err(|_| activity.evict())
+        claimed.inspect_err(|_| tracker.evict())
     }
 
     /// Notes that the connection renews a lease, so that its user loses others first.
@@ -133,8 +133,8 @@ impl Place {
         self.0.id
     }
 
-    pub(crate) fn activity(&self) -> &Arc<Activity> {
-        &self.0.activity
+    pub(crate) fn tracker(&self) -> &Arc<ConnectionTracker> {
+        &self.0.tracker
     }
 
     /// Frees the place at the end of the connection. Tasks of its requests may last longer.
@@ -178,14 +178,14 @@ mod tests {
     }
 
     fn closed(all: &[Place]) -> Vec<u64> {
-        all.iter().filter(|place| place.activity().is_evicted()).map(Place::id).collect()
+        all.iter().filter(|place| place.tracker().is_evicted()).map(Place::id).collect()
     }
 
     #[test]
     fn a_user_replaces_its_own_idle_connection_and_never_its_busy_one() {
         let places = Places::new(4);
         let all: Vec<_> = (0..4).map(|id| connect(&places, id, "shop").unwrap()).collect();
-        let mut busy: Vec<_> = all.iter().map(|place| place.activity().begin()).collect();
+        let mut busy: Vec<_> = all.iter().map(|place| place.tracker().begin()).collect();
         assert_eq!(connect(&places, 4, "shop").err(), Some(NoPlace(4)));
         busy.remove(1);
         let newest = connect(&places, 5, "shop").unwrap();
@@ -198,19 +198,19 @@ mod tests {
     async fn silent_downloads_keep_only_a_quarter_of_the_places() {
         let places = Places::new(8);
         let all: Vec<_> = (0..8).map(|id| connect(&places, id, "shop").unwrap()).collect();
-        let mut downloads: Vec<_> = all.iter().map(|place| place.activity().begin()).collect();
+        let mut downloads: Vec<_> = all.iter().map(|place| place.tracker().begin()).collect();
         for download in &mut downloads {
             download.wait_for_client(Instant::now());
         }
         // This one waits for memory that its own unsent bytes hold.
         downloads[4].wait_for_service();
-        all[4].activity().note_blocked_write(Instant::now() + IDLE_PROTECTION);
+        all[4].tracker().note_blocked_write(Instant::now() + IDLE_PROTECTION);
         tokio::time::advance(SILENT_AFTER).await;
         for steady in &mut downloads[..4] {
             steady.wait_for_client(Instant::now());
         }
 
-        let admit = |id| connect(&places, id, "shop").ok().map(|place| (place.activity().begin(), place));
+        let admit = |id| connect(&places, id, "shop").ok().map(|place| (place.tracker().begin(), place));
         let admitted: Vec<_> = (8..16).map_while(admit).collect();
         assert_eq!((admitted.len(), closed(&all)), (2, vec![4, 5]));
     }
@@ -223,19 +223,19 @@ mod tests {
             connect(&places, 1, "shop").unwrap(),
             places.enter(2, HERE),
         ];
-        let mut unread = [&all[0], &all[2]].map(|place| place.activity().begin());
+        let mut unread = [&all[0], &all[2]].map(|place| place.tracker().begin());
         for response in &mut unread {
             response.wait_for_client(Instant::now());
         }
 
         // With HTTP/1.1, only the blocked write shows the download.
         let (socket, mut client) = tokio::io::duplex(1);
-        let mut socket = WriteTimeout::new(socket, Duration::from_secs(3600), Arc::clone(all[1].activity()));
+        let mut socket = WriteTimeout::new(socket, Duration::from_secs(3600), Arc::clone(all[1].tracker()));
         let mut write = pin!(socket.write_all(b"ab"));
         assert!(write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
 
         let newest = connect(&places, 3, "shop").unwrap();
-        let _busy = newest.activity().begin();
+        let _busy = newest.tracker().begin();
         assert_eq!(connect(&places, 4, "shop").err(), Some(NoPlace(3)));
         assert_eq!(closed(&all), [2]);
 
@@ -249,7 +249,7 @@ mod tests {
     fn another_user_gets_a_place_and_keeps_it_between_its_requests() {
         let places = Places::new(4);
         let mut all: Vec<_> = (0..4).map(|id| connect(&places, id, "shop").unwrap()).collect();
-        let _busy: Vec<_> = all.iter().map(|place| place.activity().begin()).collect();
+        let _busy: Vec<_> = all.iter().map(|place| place.tracker().begin()).collect();
         all.push(connect(&places, 4, "pay").unwrap());
         assert_eq!(connect(&places, 5, "shop").err(), Some(NoPlace(4)));
         assert_eq!(closed(&all), [3]);

@@ -11,13 +11,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 use vaylix_fairness::read_pause_max;
 
-use crate::activity::Activity;
+use crate::connection_tracker::ConnectionTracker;
 
 /// Fails a write that makes no progress for `stall_max` longer than a slow reader can cause. Reads have no timeout here.
 pub(crate) struct WriteTimeout<S> {
     stream: S,
     stall_max: Duration,
-    activity: Arc<Activity>,
+    tracker: Arc<ConnectionTracker>,
     /// Runs while a write waits.
     timer: Option<Pin<Box<Sleep>>>,
     is_flush_blocked: bool,
@@ -25,8 +25,8 @@ pub(crate) struct WriteTimeout<S> {
 }
 
 impl<S> WriteTimeout<S> {
-    pub(crate) fn new(stream: S, stall_max: Duration, activity: Arc<Activity>) -> Self {
-        Self { stream, stall_max, activity, timer: None, is_flush_blocked: false, sent_bytes: 0 }
+    pub(crate) fn new(stream: S, stall_max: Duration, tracker: Arc<ConnectionTracker>) -> Self {
+        Self { stream, stall_max, tracker, timer: None, is_flush_blocked: false, sent_bytes: 0 }
     }
 
     fn count(&mut self, written: &Poll<io::Result<usize>>) {
@@ -39,14 +39,14 @@ impl<S> WriteTimeout<S> {
     fn apply_timeout<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if result.is_ready() {
             if self.timer.take().is_some() {
-                self.activity.note_progress();
+                self.tracker.note_progress();
             }
             return result;
         }
 
         let timer = self.timer.get_or_insert_with(|| {
             let deadline = Instant::now() + read_pause_max(self.sent_bytes) + self.stall_max;
-            self.activity.note_blocked_write(deadline);
+            self.tracker.note_blocked_write(deadline);
             Box::pin(tokio::time::sleep_until(deadline))
         });
         ready!(timer.as_mut().poll(cx));
