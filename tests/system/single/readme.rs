@@ -12,7 +12,7 @@ fn the_tour_undoes_a_change_by_etcdctl_and_rolls_out_a_flag() {
     if !skip::can_run(&["etcdctl", "version"]) {
         return;
     }
-    let (_, options) = section(README, "Run it").split_once("--bin vaylix -- ").unwrap();
+    let (_, options) = section(README, "Run it").split_once("target/debug/vaylix ").unwrap();
     let options: Vec<_> = options
         .split_whitespace()
         .take_while(|word| *word != "#")
