@@ -117,6 +117,12 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref()).map_err(ServerError::Runtime)?;
+    if cfg!(debug_assertions) {
+        tracing::warn!(
+            "this is a slow debug build: for production or benchmarks, run `cargo build --release` and start \
+             target/release/vaylix"
+        );
+    }
     let serving_threads = config.options.serving_threads.unwrap_or_else(default_serving_threads);
     let runtime = start_runtime("serving", serving_threads, SERVING_CACHE_BYTES)?;
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.

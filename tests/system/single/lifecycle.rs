@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::wire::{Connection, set, set_command};
-use vaylix_testkit::{Server, Stall, server, skip, wait};
+use vaylix_testkit::{Server, Stall, binary, server, skip, wait};
 
 use crate::support::{get, refusing_address, run_server, run_under};
 
@@ -19,6 +19,16 @@ fn the_first_start_prints_the_command_to_connect() {
     let log = server.startup_log().join("\n");
     assert!(log.contains("next: vaylix-client --host 127.0.0.1 --port "), "{log}");
     assert!(log.contains("default credentials") && !log.contains("--ask-password"), "{log}");
+}
+
+/// The release tier runs this test on a release build.
+#[test]
+fn only_a_debug_build_warns_that_it_is_not_optimised() {
+    let is_debug_build = binary::SERVER.path().unwrap().ends_with("debug/vaylix");
+    let server = Server::start(&[]).unwrap();
+    let log = server.startup_log();
+    let warnings = log.iter().filter(|line| line.contains("WARN") && line.contains("cargo build --release"));
+    assert_eq!(warnings.count(), usize::from(is_debug_build), "{log:#?}");
 }
 
 #[test]
