@@ -1,13 +1,15 @@
 """The bytes, against the recorded ones of ``proto/tests/data``."""
 
 import json
+import struct
+import zlib
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 from support import REPOSITORY, settings
 
-from vaylix import Value, _wire, commands
+from vaylix import Entry, Value, _wire, commands
 from vaylix._connection import Connection
 from vaylix._url import Endpoint
 from vaylix._wire import FrameReader
@@ -279,6 +281,66 @@ def test_a_list_of_strings_that_is_cut_off_or_corrupt_is_an_error() -> None:
             _wire.read_strings(body[:length], 0)
     with pytest.raises(InvalidError, match="corrupted payload"):
         _wire.read_strings(b"\0\0\0\1\2", 0)
+
+
+def test_a_piece_may_end_one_frame_and_begin_another() -> None:
+    bodies = [b"first body", b"", b"second", b"the last body"]
+    data = b"".join(_wire.frame(body, is_compressing=False) for body in bodies)
+    for step in range(1, len(data) + 1):
+        reader = FrameReader()
+        read: list[bytes] = []
+        for at in range(0, len(data), step):
+            reader.feed(data[at : at + step])
+            read += iter(reader.next, None)
+        assert read == bodies, step
+
+
+@pytest.mark.parametrize("length", [_wire._STEP_BYTES, 3 * _wire._STEP_BYTES + 1])
+def test_long_bodies_are_decompressed_whole_and_within_the_limit(length: int) -> None:
+    zstd = pytest.importorskip("compression.zstd")
+
+    def read(payload: bytes, len_max: int) -> bytes | None:
+        reader = FrameReader()
+        reader.len_max = len_max
+        reader.feed(b"VTP2\2\1" + struct.pack(">II", len(payload), zlib.crc32(payload)) + payload)
+        return reader.next()
+
+    body = bytes(number % 251 for number in range(length))
+    payload = zstd.compress(body)
+    assert read(payload, length) == body
+    assert read(payload * 2, 2 * length) == body * 2
+    with pytest.raises(InvalidError, match="TRN-017"):
+        read(payload, length - 1)
+    with pytest.raises(InvalidError, match="TRN-011"):
+        read(payload[:-1], length)
+
+
+def strings(*parts: bytes | None) -> bytes:
+    encoded = [_wire.optional(None if part is None else _wire.bytes32(part)) for part in parts]
+    return _wire.U32.pack(len(parts)) + b"".join(encoded)
+
+
+def test_a_range_that_is_cut_off_or_corrupt_is_an_error() -> None:
+    parts = [b"90", b"z", "ä".encode(), b"", b"1", b"2", b"3", None, b"z", b"\xff", b"4", b"50", b"60", b"1500"]
+    body = strings(*parts)
+    entries = [
+        Entry("ä", Value(b""), version=1, created=2, revision=3, ttl=None),
+        Entry("z", Value(b"\xff"), version=4, created=50, revision=60, ttl=1.5),
+    ]
+    assert _wire.read_range(body, 0) == ((entries, 90, "z"), len(body))
+    assert _wire.read_range(strings(b"90", None), 0)[0] == ([], 90, None)
+
+    for length in range(len(body)):
+        with pytest.raises(InvalidError, match="TRN-007"):
+            _wire.read_range(body[:length], 0)
+
+    corrupt = [strings(*parts[:-1]), strings(None, *parts[1:])]
+    corrupt += [strings(*parts[:at], b"\xff", *parts[at + 1 :]) for at in (0, 8, 10, 11, 12, 13)]
+    presences = [len(strings(*parts[:at])) for at in range(8, 14)]
+    corrupt += [body[:at] + b"\2" + body[at + 1 :] for at in presences]
+    for one in corrupt:
+        with pytest.raises(InvalidError, match="corrupted payload"):
+            _wire.read_range(one, 0)
 
 
 def test_values_equal_bytes_and_text() -> None:
