@@ -22,11 +22,11 @@ use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Extension, Router};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use tokio_stream::StreamExt as _;
-use vaylix_access::{Caller, Download};
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 use vaylix_http::grpc::is_grpc;
 use vaylix_proto::OperationKind;
+use vaylix_services::{Caller, Download};
 
 pub(crate) use self::operation::{Mark, Operation};
 pub(crate) use self::routes::{Audience, Route, describe, find, with_escaped_key};
@@ -400,29 +400,29 @@ fn backup_name(name: Result<Path<String>, PathRejection>) -> Result<String> {
 /// `/metrics` for users with the permission for METRICS.
 async fn metrics_for_users(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
     let mut caller = auth.identify().await?;
-    let report = auth.access()?.reports.metrics(&mut caller).await?;
+    let report = auth.services()?.reports.metrics(&mut caller).await?;
     Ok(metrics_page(&report, Some(&caller), &auth.lifecycle).await)
 }
 
 /// `/metrics` on a listener that the operator opened for it.
 async fn metrics_for_collectors(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
-    let access = auth.access()?;
-    Ok(metrics_page(&access.reports.unauthenticated_metrics()?, None, &auth.lifecycle).await)
+    let services = auth.services()?;
+    Ok(metrics_page(&services.reports.unauthenticated_metrics()?, None, &auth.lifecycle).await)
 }
 
 /// Without a caller, the page names no prefix and no user.
 async fn metrics_page(
-    report: &vaylix_access::MetricsReport,
+    report: &vaylix_services::MetricsReport,
     caller: Option<&Caller>,
     lifecycle: &Lifecycle,
 ) -> Response {
     let revision = lifecycle.gateway().map_or(0, |gateway| gateway.revision());
     // If the file system does not answer in time, the page has the other metrics.
-    let sample = async { lifecycle.access()?.reports.sample_metrics().await.ok() };
-    let fullest_quota = async { lifecycle.access()?.reports.fullest_quota().await.ok() };
-    let usage = async { lifecycle.access()?.reports.usage_metrics(caller?).await.ok() };
-    let of_etcd = async { lifecycle.access()?.etcd.metrics().await.ok() };
-    let of_process = async { lifecycle.access()?.reports.process_metrics().await.ok() };
+    let sample = async { lifecycle.services()?.reports.sample_metrics().await.ok() };
+    let fullest_quota = async { lifecycle.services()?.reports.fullest_quota().await.ok() };
+    let usage = async { lifecycle.services()?.reports.usage_metrics(caller?).await.ok() };
+    let of_etcd = async { lifecycle.services()?.etcd.metrics().await.ok() };
+    let of_process = async { lifecycle.services()?.reports.process_metrics().await.ok() };
     let (usage, fullest_quota, sample, of_etcd, of_process) = tokio::join!(
         in_time(usage),
         in_time(fullest_quota),
@@ -430,19 +430,19 @@ async fn metrics_page(
         in_time(of_etcd),
         in_time(of_process)
     );
-    let archive = lifecycle.access().and_then(|access| access.archive.report());
+    let archive = lifecycle.services().and_then(|services| services.archive.report());
     let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));
     let totals =
-        lifecycle.access().zip(caller).map(|(access, caller)| access.reports.activity_metrics(caller));
+        lifecycle.services().zip(caller).map(|(services, caller)| services.reports.activity_metrics(caller));
     page.push_str(&metrics::usage::of_totals(&totals.unwrap_or_default()));
     page.push_str(&metrics::of_issuers(
-        lifecycle.access().map_or(0, |access| access.issuers.failing_fetches()),
+        lifecycle.services().map_or(0, |services| services.issuers.failing_fetches()),
     ));
     page.push_str(&of_etcd.unwrap_or_default());
     page.push_str(&of_process.unwrap_or_default());
-    ([(header::CONTENT_TYPE, vaylix_access::MetricsPage::MEDIA_TYPE)], page).into_response()
+    ([(header::CONTENT_TYPE, vaylix_services::MetricsPage::MEDIA_TYPE)], page).into_response()
 }
 
 async fn in_time<T>(part: impl Future<Output = Option<T>>) -> Option<T> {

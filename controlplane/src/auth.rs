@@ -12,14 +12,14 @@ use http::{HeaderMap, HeaderValue, Method, Request};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
-use vaylix_access::{
-    Access, Caller, ClientContext, Connection, Executor, ForwardedLogin, Gateway, Identity, Listener,
-    UserTotals, Work, network,
-};
 use vaylix_admin_proto::reason;
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{Backlog, ClientCertificate, Forwarded, bearer_token};
 use vaylix_proto::{Code, Credential, ErrorReply};
+use vaylix_services::{
+    Caller, ClientContext, Connection, Executor, ForwardedLogin, Gateway, Identity, Listener, Services,
+    UserTotals, Work, network,
+};
 
 use crate::confirmation::Confirmation;
 use crate::conn_info::ConnInfo;
@@ -267,8 +267,8 @@ impl RequestAuth {
     }
 
     /// The features; `SRV-005` before the server is ready.
-    pub(crate) fn access(&self) -> Result<Arc<Access>> {
-        self.lifecycle.access().ok_or_else(ApiError::starting)
+    pub(crate) fn services(&self) -> Result<Arc<Services>> {
+        self.lifecycle.services().ok_or_else(ApiError::starting)
     }
 
     /// Authenticates the caller; without credentials it has no identity.
@@ -328,7 +328,7 @@ impl RequestAuth {
     fn go_on_unconfirmed(&self, refusal: ErrorReply) -> Result<()> {
         if self.is_forwarded() {
             // A forwarded response has no header. After this error, the follower decides by itself.
-            return Err(vaylix_access::errors::unconfirmed().into());
+            return Err(vaylix_services::errors::unconfirmed().into());
         }
         if self.accepts_stale {
             self.is_stale.store(true, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! Keys that are not UTF-8 in messages: the field `key` has their [escaped](escape) form, and `escaped` says so.
 
-use vaylix_access::{Key, is_binary};
+use vaylix_services::{Key, is_binary};
 use vaylix_settings::{escape, unescape};
 
 use crate::error::{ApiError, Result};

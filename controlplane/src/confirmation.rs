@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use vaylix_access::Gateway;
+use vaylix_services::Gateway;
 
 const CONFIRM_HEADER: &str = "vaylix-confirm";
 const CONFIRMED_HEADER: &str = "vaylix-confirmed";

@@ -14,7 +14,7 @@ use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-use vaylix_access::convert::hex;
+use vaylix_services::convert::hex;
 
 use crate::error::ApiError;
 

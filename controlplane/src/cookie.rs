@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use sha2::Sha256;
-use vaylix_access::convert::hex;
+use vaylix_services::convert::hex;
 
 /// The header with the CSRF token.
 pub(crate) const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");

@@ -12,11 +12,11 @@ use http_body_util::LengthLimitError;
 use serde::{Deserialize, Serialize};
 use tonic::{Code as GrpcCode, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
-use vaylix_access::{CallError, ErrorDetail, errors};
 use vaylix_admin_proto::reason;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::code::Retry;
 use vaylix_proto::{Code, ErrorReply};
+use vaylix_services::{CallError, ErrorDetail, errors};
 
 /// The domain of the codes in `reason`.
 const DOMAIN: &str = "vaylix";

@@ -12,8 +12,8 @@ use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
-use vaylix_access::{Caller, LeaderReport};
 use vaylix_admin_proto::v1::{LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, WatchRequest};
+use vaylix_services::{Caller, LeaderReport};
 
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, ErrorSummary, Result};
@@ -31,8 +31,8 @@ const HEADERS: [(HeaderName, &str); 2] = [
 /// The history, and then the node's status with its metrics every second.
 pub(crate) async fn status(auth: RequestAuth, with_stopping: bool) -> Result<Response> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let mut overview = access.reports.overview(&mut caller).await?;
+    let services = auth.services()?;
+    let mut overview = services.reports.overview(&mut caller).await?;
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(response(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
@@ -58,7 +58,7 @@ pub(crate) async fn status(auth: RequestAuth, with_stopping: bool) -> Result<Res
             }
             caller.check_login()?;
             // This checks the caller's permission again.
-            overview = access.reports.overview(&mut caller).await?;
+            overview = services.reports.overview(&mut caller).await?;
         }
     })))
 }

@@ -3,8 +3,8 @@
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
-use vaylix_access::BoxFuture;
 use vaylix_fairness::{Turns, User};
+use vaylix_services::BoxFuture;
 
 use crate::error::{ApiError, Result};
 

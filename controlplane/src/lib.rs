@@ -1,6 +1,6 @@
 //! The control plane: administration over gRPC and HTTP on one port.
 //!
-//! It uses the same gateway as the data plane and is independent of it: [`vaylix_access::Gateway`] authorizes every
+//! It uses the same gateway as the data plane and is independent of it: [`vaylix_services::Gateway`] authorizes every
 //! request by the same rules, and audits every answer.
 //!
 //! | Module | Is |

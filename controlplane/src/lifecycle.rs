@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use vaylix_access::{Access, Gateway, NodeHealth};
+use vaylix_services::{Gateway, NodeHealth, Services};
 
 use crate::handlers::Handlers;
 use crate::metrics_history::MetricsHistory;
@@ -36,7 +36,7 @@ pub struct Lifecycle(Arc<Shared>);
 #[derive(Default)]
 struct ServerState {
     /// None until the server is ready.
-    access: Option<Arc<Access>>,
+    services: Option<Arc<Services>>,
     is_stopping: bool,
 }
 
@@ -73,13 +73,13 @@ impl Lifecycle {
         }))
     }
 
-    /// The server is ready: from now on requests go to `access`.
-    pub fn serve(&self, access: Arc<Access>) {
-        self.0.node_id.get_or_init(|| access.reports.node_health().node_id);
+    /// The server is ready: from now on requests go to `services`.
+    pub fn serve(&self, services: Arc<Services>) {
+        self.0.node_id.get_or_init(|| services.reports.node_health().node_id);
         self.0.state.send_if_modified(|state| {
-            let is_next = state.access.is_none() && !state.is_stopping;
+            let is_next = state.services.is_none() && !state.is_stopping;
             if is_next {
-                state.access = Some(access);
+                state.services = Some(services);
             }
             is_next
         });
@@ -98,12 +98,12 @@ impl Lifecycle {
 
     /// The gateway, once the server is ready.
     pub(crate) fn gateway(&self) -> Option<Gateway> {
-        self.0.state.borrow().access.as_ref().map(|access| access.gateway.clone())
+        self.0.state.borrow().services.as_ref().map(|services| services.gateway.clone())
     }
 
     /// The features, once the server is ready.
-    pub(crate) fn access(&self) -> Option<Arc<Access>> {
-        self.0.state.borrow().access.clone()
+    pub(crate) fn services(&self) -> Option<Arc<Services>> {
+        self.0.state.borrow().services.clone()
     }
 
     pub(crate) fn handlers(&self) -> &Handlers {
@@ -127,7 +127,7 @@ impl Lifecycle {
     /// The ids of this node and of its cluster; `None` before the server is ready. The second changes when the
     /// node joins a cluster.
     pub(crate) fn ids(&self) -> Option<(&str, [u8; 16])> {
-        let cluster_id = self.0.state.borrow().access.as_ref()?.gateway.cluster_id();
+        let cluster_id = self.0.state.borrow().services.as_ref()?.gateway.cluster_id();
         Some((self.0.node_id.get()?.as_str(), cluster_id))
     }
 
@@ -147,7 +147,7 @@ impl Lifecycle {
 
     /// The current health of the node; `None` before the server is ready.
     pub(crate) fn health(&self) -> Option<NodeHealth> {
-        self.access().map(|access| access.reports.node_health())
+        self.services().map(|services| services.reports.node_health())
     }
 
     /// A receiver for later changes of the state.

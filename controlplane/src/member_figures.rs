@@ -9,9 +9,9 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
-use vaylix_access::Format;
-use vaylix_access::peers::NodeId;
 use vaylix_admin_proto::v1::MemberFigures;
+use vaylix_services::Format;
+use vaylix_services::NodeId;
 
 use crate::api::forwarding;
 use crate::auth::RequestAuth;
@@ -31,8 +31,8 @@ pub(crate) struct FiguresRequest {
 impl FiguresRequest {
     /// The figures of this node.
     pub(crate) async fn answer(&self, lifecycle: &Lifecycle) -> Result<MemberFigures> {
-        let access = lifecycle.access().ok_or_else(ApiError::starting)?;
-        let report = access.reports.node_report()?;
+        let services = lifecycle.services().ok_or_else(ApiError::starting)?;
+        let report = services.reports.node_report()?;
         Ok(MemberFigures {
             node_id: report.status.identity.node.to_string(),
             figures: lifecycle.metrics_history().figures_after(self.figures_after_ms),
@@ -40,7 +40,7 @@ impl FiguresRequest {
             ready: report.health.ready,
             reason: report.health.reason.to_owned(),
             draining: report.health.draining,
-            key_count: access.reports.key_count().await? as u64,
+            key_count: services.reports.key_count().await? as u64,
             memory_limit_bytes: report.memory_limit_bytes.unwrap_or(0),
             last_backup_at_ms: report.last_backup_ms,
         })
@@ -50,8 +50,8 @@ impl FiguresRequest {
 /// A message for each member that answers, every second. A member that hangs delays no other.
 pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures>> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let own = access.reports.overview(&mut caller).await?.status.identity.node;
+    let services = auth.services()?;
+    let own = services.reports.overview(&mut caller).await?.status.identity.node;
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     let lifecycle = auth.lifecycle;
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
@@ -66,7 +66,7 @@ pub(crate) async fn messages(auth: RequestAuth) -> Result<Messages<MemberFigures
                 () = changes.stopping() => return Err(ApiError::stopping()),
                 _ = ticks.tick() => {
                     caller.check_login()?;
-                    for node in access.reports.overview(&mut caller).await?.members.iter().map(|member| member.node) {
+                    for node in services.reports.overview(&mut caller).await?.members.iter().map(|member| member.node) {
                         let Some(after_ms) = known.entry(node).or_insert(Some(0)).take() else { continue };
                         let request = ask(lifecycle.clone(), (node != own).then_some(node), after_ms);
                         requests.spawn(async move { (node, after_ms, request.await) });

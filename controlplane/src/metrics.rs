@@ -8,8 +8,8 @@ pub(crate) mod usage;
 
 use std::time::Duration;
 
-use vaylix_access::archive::ArchiveReport;
-use vaylix_access::{MetricsPage as Page, MetricsReport, MetricsSample, Role};
+use vaylix_services::archive::ArchiveReport;
+use vaylix_services::{MetricsPage as Page, MetricsReport, MetricsSample, Role};
 
 use crate::request_metrics::{Protocol, RequestMetrics};
 
@@ -47,7 +47,7 @@ pub(crate) fn page(
     page.gauge(
         "vaylix_audit_stdout_lag_events",
         "Audit events not yet copied to standard output; 0 without --audit-stdout.",
-        vaylix_access::audit::stdout_lag(),
+        vaylix_services::audit::stdout_lag(),
     );
     let counts = request_metrics.counts();
     page.family(

@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use vaylix_access::convert::now_ms;
-use vaylix_access::{DurationHistogram, LeaderInfo, MetricsSample};
 use vaylix_admin_proto::v1::{Figures, LeaderChange, LiveHistory};
+use vaylix_services::convert::now_ms;
+use vaylix_services::{DurationHistogram, LeaderInfo, MetricsSample};
 
 use crate::lifecycle::Lifecycle;
 use crate::limits::{LEADER_POLL_INTERVAL, LEADERS_KEPT_MAX, SAMPLE_INTERVAL, SAMPLES_KEPT_MAX};
@@ -96,13 +96,13 @@ pub(crate) async fn record_loop(lifecycle: Lifecycle) {
     let mut next_sample = Instant::now();
     loop {
         ticks.tick().await;
-        let Some(access) = lifecycle.access() else { return };
-        lifecycle.metrics_history().record_leader(access.reports.leader_info(), now_ms());
+        let Some(services) = lifecycle.services() else { return };
+        lifecycle.metrics_history().record_leader(services.reports.leader_info(), now_ms());
         if Instant::now() < next_sample {
             continue;
         }
         next_sample = Instant::now() + SAMPLE_INTERVAL - LEADER_POLL_INTERVAL / 2;
-        match access.reports.sample_metrics().await {
+        match services.reports.sample_metrics().await {
             Ok(sample) => lifecycle.metrics_history().record_sample(sample),
             Err(error) => tracing::error!(target: "admin.live", %error, "failed to sample metrics"),
         }

@@ -19,9 +19,9 @@ use tower::ServiceExt as _;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use uuid::Uuid;
-use vaylix_access::{claim_of, network};
 use vaylix_fairness::User;
 use vaylix_http::{Forwarded, PendingBodies, Permit, ShareLimit, counted_body};
+use vaylix_services::{claim_of, network};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
@@ -231,8 +231,8 @@ impl Middleware {
             }
         };
         let progress = || {
-            let access = route.uses_backup_files.then(|| self.lifecycle.access()).flatten();
-            access.map_or(0, |access| access.backups.progress())
+            let services = route.uses_backup_files.then(|| self.lifecycle.services()).flatten();
+            services.map_or(0, |services| services.backups.progress())
         };
         let answer = unless_stalled(route.time_max, requested_timeout, progress, answer).await;
         let Ok(mut response) = answer.ok_or_else(|| ApiError::deadline_exceeded(route.may_change))??;

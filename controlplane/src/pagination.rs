@@ -1,7 +1,7 @@
 //! Pagination. A token contains the last item of its page, so pages stay correct when items are added or removed.
 
-use vaylix_access::Key;
 use vaylix_admin_proto::v1::PageRequest;
+use vaylix_services::Key;
 use vaylix_settings::unescape;
 
 use crate::binary_keys::fields_of;

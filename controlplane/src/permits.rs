@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use vaylix_access::{Charge, Identity, claim_of, errors};
 use vaylix_fairness::User;
 use vaylix_http::{Exhausted, NoPlace, Permit, Place, ShareLimit};
+use vaylix_services::{Charge, Identity, claim_of, errors};
 
 use crate::error::{ApiError, Result};
 use crate::limits::{FIRST_LOGINS_MAX, REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX, USERS_REQUESTS_MAX};

@@ -24,7 +24,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use http::{StatusCode, Uri, header};
 use serde_json::json;
-use vaylix_access::{MemoryLevel, NodeHealth};
+use vaylix_services::{MemoryLevel, NodeHealth};
 
 use crate::auth::RequestAuth;
 use crate::error::ApiError;
@@ -107,7 +107,9 @@ fn probe_ready(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
             };
             body.push_str(&line);
         }
-        if let Some(obstacle) = lifecycle.access().and_then(|access| access.archive.bootstrap_obstacle()) {
+        if let Some(obstacle) =
+            lifecycle.services().and_then(|services| services.archive.bootstrap_obstacle())
+        {
             body.push_str(&obstacle);
             body.push('\n');
         }
@@ -143,11 +145,11 @@ fn role(lifecycle: &Lifecycle, has_role: impl FnOnce(&NodeHealth) -> bool) -> Re
         return json_response(false, &json!({ "role": "starting" }));
     };
     let role = match health.role {
-        vaylix_access::Role::Leader => "leader",
-        vaylix_access::Role::Candidate => "candidate",
-        vaylix_access::Role::Follower => "follower",
-        vaylix_access::Role::Learner => "learner",
-        vaylix_access::Role::Stopped => "stopped",
+        vaylix_services::Role::Leader => "leader",
+        vaylix_services::Role::Candidate => "candidate",
+        vaylix_services::Role::Follower => "follower",
+        vaylix_services::Role::Learner => "learner",
+        vaylix_services::Role::Stopped => "stopped",
     };
     let passes = has_role(&health) && !lifecycle.is_stopping();
     let reason = match health.reason {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
-use vaylix_access::DurationHistogram;
-use vaylix_access::convert::millis;
 use vaylix_admin_proto::v1::RecentDelays;
+use vaylix_services::DurationHistogram;
+use vaylix_services::convert::millis;
 
 use crate::lifecycle::Lifecycle;
 
@@ -66,8 +66,8 @@ fn lateness(ticks: &VecDeque<Tick>, now: Instant) -> Duration {
 pub(crate) async fn record_loop(lifecycle: Lifecycle) {
     loop {
         let now = Instant::now();
-        if let Some(access) = lifecycle.access() {
-            lifecycle.delay_history().record(now, access.reports.wal_syncs());
+        if let Some(services) = lifecycle.services() {
+            lifecycle.delay_history().record(now, services.reports.wal_syncs());
         }
         sleep_until(now + TICK_INTERVAL).await;
     }

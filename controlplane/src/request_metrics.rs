@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use parking_lot::Mutex;
-use vaylix_access::DurationHistogram;
+use vaylix_services::DurationHistogram;
 
 /// The protocol of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use axum::response::Response;
 use http_body::Body as _;
-use vaylix_access::{Caller, Gateway, claim_of, errors};
 use vaylix_fairness::{HeldRoom, SMALL_RESPONSE_BYTES, User};
 use vaylix_http::charged_body;
+use vaylix_services::{Caller, Gateway, claim_of, errors};
 
 use crate::error::Result;
 

@@ -8,8 +8,8 @@ use axum::body::Body;
 use axum::response::Response;
 use http::Request;
 use tokio::task::JoinSet;
-use vaylix_access::{BoxFuture, Metric};
 use vaylix_http::{Client, Failure, Limits, Permit, Service, Socket};
+use vaylix_services::{BoxFuture, Metric};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::api::{self, Scope};
@@ -77,7 +77,7 @@ pub fn serve(
                 frame_bytes_max: FRAME_BYTES_MAX,
                 ..Limits::DEFAULT
             },
-            connection_id_base: vaylix_access::Listener::ControlPlane.connection_id_base(),
+            connection_id_base: vaylix_services::Listener::ControlPlane.connection_id_base(),
         };
         let router =
             api::router(settings.scope, &lifecycle).layer(Extension(Arc::new(settings.label.clone())));

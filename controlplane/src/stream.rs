@@ -7,7 +7,7 @@ use std::pin::pin;
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
-use vaylix_access::BoxFuture;
+use vaylix_services::BoxFuture;
 
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Changes;

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use vaylix_access::etcd::{
-    Compare, Content, DEPTH_MAX, Operand, Put, Range, Relation, Sort, Span, Step, Txn,
-};
 use vaylix_etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use vaylix_etcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use vaylix_etcd_proto::etcdserverpb::request_op::Request;
 use vaylix_etcd_proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use vaylix_services::etcd::{
+    Compare, Content, DEPTH_MAX, Operand, Put, Range, Relation, Sort, Span, Step, Txn,
+};
 
 use crate::limits::TXN_WEIGHT_MAX;
 use crate::status::{Code, Result, Status};

@@ -4,7 +4,6 @@
 use axum::body::Body;
 use http::Response;
 use serde_json::json;
-use vaylix_access::etcd::Standing;
 use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthRoleListRequest, AuthRoleListResponse,
@@ -12,6 +11,7 @@ use vaylix_etcd_proto::etcdserverpb::{
     AuthenticateResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo, Member, MemberListRequest,
     MemberListResponse, StatusRequest, StatusResponse,
 };
+use vaylix_services::etcd::Standing;
 
 use crate::listener::Shared;
 use crate::outgoing::Form;

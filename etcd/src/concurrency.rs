@@ -8,17 +8,17 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use vaylix_access::Work;
-use vaylix_access::etcd::{
-    Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
-    SpanWatches, Step, Subject, Turn, Txn,
-};
 use vaylix_etcd_proto::etcdserverpb::LeaseGrantRequest;
 use vaylix_etcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use vaylix_etcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use vaylix_services::Work;
+use vaylix_services::etcd::{
+    Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
+    SpanWatches, Step, Subject, Turn, Txn,
+};
 
 use crate::incoming::Incoming;
 use crate::kv::{bytes_of, change, key_value, unexpected};

@@ -6,10 +6,10 @@ use axum::body::Body;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode, Uri};
 use serde_json::json;
-use vaylix_access::etcd::{NoRead, Standing};
 use vaylix_etcd_proto::health::health_check_response::ServingStatus;
 use vaylix_etcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use vaylix_http::query;
+use vaylix_services::etcd::{NoRead, Standing};
 
 use crate::incoming::Incoming;
 use crate::listener::Shared;

@@ -1,8 +1,6 @@
 //! The service KV.
 
 use prost::Message;
-use vaylix_access::Work;
-use vaylix_access::etcd::{self, Answer, Change, Content, KeyValue, Step, Txn};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
 use vaylix_etcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -10,6 +8,8 @@ use vaylix_etcd_proto::etcdserverpb::{
 };
 use vaylix_etcd_proto::mvccpb;
 use vaylix_fairness::HeldRoom;
+use vaylix_services::Work;
+use vaylix_services::etcd::{self, Answer, Change, Content, KeyValue, Step, Txn};
 
 use crate::checks;
 use crate::limits::{PIECE_BYTES, UNRESERVED_KEYS_MAX, WRITE_RESPONSE_BYTES_MAX};

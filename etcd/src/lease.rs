@@ -2,13 +2,13 @@
 
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
-use vaylix_access::Work;
-use vaylix_access::etcd::{self, Answer, Change, Refusal};
 use vaylix_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
+use vaylix_services::Work;
+use vaylix_services::etcd::{self, Answer, Change, Refusal};
 
 use crate::incoming::Incoming;
 use crate::kv::{change, unexpected};

@@ -1,6 +1,6 @@
 //! A listener for etcd's v3 API, as gRPC and as JSON on one port. `docs/etcd.md` says what it serves.
 //!
-//! It translates, and holds no state of keys. It reaches the node through [`vaylix_access::etcd`] alone, so
+//! It translates, and holds no state of keys. It reaches the node through [`vaylix_services::etcd`] alone, so
 //! users, rights, limits, audit and metrics are those of the other listeners.
 //!
 //! | Module | Is |

@@ -10,14 +10,14 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use uuid::Uuid;
-use vaylix_access::etcd::{Etcd, LastToken};
-use vaylix_access::{Access, BoxFuture, Gateway, Metric, Reports, SharedConnection, TokenKey};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
 use vaylix_http::{
     Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
 };
 use vaylix_proto::RequestId;
+use vaylix_services::etcd::{Etcd, LastToken};
+use vaylix_services::{BoxFuture, Gateway, Metric, Reports, Services, SharedConnection, TokenKey};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
@@ -30,7 +30,7 @@ use crate::metrics::Metrics;
 use crate::room::{ConnectionRooms, UserRooms};
 use crate::routes;
 
-const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Etcd;
+const LISTENER: vaylix_services::Listener = vaylix_services::Listener::Etcd;
 
 /// The settings of the listener.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Settings {
 pub fn serve(
     socket: Socket,
     settings: Settings,
-    Access { gateway, etcd, reports, .. }: &Access,
+    Services { gateway, etcd, reports, .. }: &Services,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, io::Result<()>> {
     let limits = Limits {

@@ -8,10 +8,10 @@ use axum::body::Body;
 use http::Response;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
-use vaylix_access::BoxFuture;
-use vaylix_access::etcd::Listing;
 use vaylix_etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp, TxnResponse, response_op};
 use vaylix_fairness::{HeldRoom, Need};
+use vaylix_services::BoxFuture;
+use vaylix_services::etcd::Listing;
 
 use crate::kv::key_value;
 use crate::limits::{LISTING_WAIT_MAX, MEMORY_POLL, UNCHARGED_RESPONSE_BYTES, WHOLE_LISTING_BYTES_MAX};

@@ -1,12 +1,12 @@
 //! Hash, HashKV and MoveLeader of the service Maintenance.
 
-use vaylix_access::CallError;
-use vaylix_access::Work;
-use vaylix_access::etcd::{KeysHash, Standing};
 use vaylix_etcd_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
 };
 use vaylix_proto::Code as Native;
+use vaylix_services::CallError;
+use vaylix_services::Work;
+use vaylix_services::etcd::{KeysHash, Standing};
 
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
@@ -40,7 +40,7 @@ pub(crate) async fn move_leader(
     let is_dry_run = target.as_ref().is_none_or(|target| target.id == node);
     let name =
         target.as_ref().map_or_else(|| format!("{:x}", message.target_id), |target| target.name.clone());
-    vaylix_access::cluster::transfer_leadership(&mut request.caller, name, is_dry_run)
+    vaylix_services::cluster::transfer_leadership(&mut request.caller, name, is_dry_run)
         .await
         .map_err(not_moved)?;
     target.ok_or(Status::BAD_TRANSFEREE)?;

@@ -8,9 +8,9 @@ use std::time::Instant;
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
-use vaylix_access::etcd::Figures;
-use vaylix_access::{MetricsPage, NodeReport, Role, SharedDurationHistogram, resident_bytes};
 use vaylix_http::grpc::http_status;
+use vaylix_services::etcd::Figures;
+use vaylix_services::{MetricsPage, NodeReport, Role, SharedDurationHistogram, resident_bytes};
 
 use crate::cluster::VERSION;
 use crate::health::text;

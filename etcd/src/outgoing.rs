@@ -10,9 +10,9 @@ use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::mpsc;
-use vaylix_access::BoxFuture;
 use vaylix_fairness::HeldRoom;
 use vaylix_http::{grpc, holding};
+use vaylix_services::BoxFuture;
 
 use crate::limits::{LARGE_MESSAGE_BYTES, SLICE_BYTES, SLICES_MAX};
 use crate::room::{Grant, Room};

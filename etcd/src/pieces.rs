@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{self, WireType};
-use vaylix_access::etcd::{KeyEvent, Listing};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
 use vaylix_etcd_proto::etcdserverpb::{ResponseOp, TxnResponse, WatchResponse};
 use vaylix_http::grpc;
+use vaylix_services::etcd::{KeyEvent, Listing};
 
 use crate::kv::key_value;
 use crate::limits::PIECE_BYTES;

@@ -1,8 +1,8 @@
 //! RangeStream of etcd 3.7: the answer of Range in parts. The last part has the header, `more` and `count`.
 
-use vaylix_access::Work;
-use vaylix_access::etcd::Sort;
 use vaylix_etcd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use vaylix_services::Work;
+use vaylix_services::etcd::Sort;
 
 use crate::checks;
 use crate::incoming::Incoming;

@@ -9,11 +9,11 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::SemaphorePermit;
 use tracing::Span;
-use vaylix_access::etcd::{Answer, Listing, Range, Txn};
-use vaylix_access::{Caller, ClientContext, Gateway, claim_of};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_fairness::User;
 use vaylix_http::{ClientCertificate, Forwarded, NoPlace, bearer_token};
+use vaylix_services::etcd::{Answer, Listing, Range, Txn};
+use vaylix_services::{Caller, ClientContext, Gateway, claim_of};
 
 use crate::limits::LEADER_POLL;
 use crate::listener::{Connection, Shared};
@@ -38,7 +38,7 @@ pub(crate) struct Origin {
     pub(crate) shared: Arc<Shared>,
     connection: Arc<Connection>,
     /// Behind a trusted proxy, each request of a connection has its own address.
-    client: vaylix_access::Connection,
+    client: vaylix_services::Connection,
     pub(crate) span: Span,
     /// Whether the call fails when the node has no leader.
     pub(crate) needs_leader: bool,

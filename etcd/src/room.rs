@@ -8,9 +8,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
-use vaylix_access::UserTotals;
 use vaylix_fairness::{HeldRoom, Need, ResponseRoom, Rooms, User};
 use vaylix_http::Backlog;
+use vaylix_services::UserTotals;
 
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, LARGE_MESSAGE_BYTES, LONG_READS_MAX, ROOM_WAIT_MAX, ROOM_WAIT_PAUSE,

@@ -8,9 +8,9 @@ use http::header::ORIGIN;
 use http::{HeaderMap, Method as Verb, Response, Uri};
 use tracing::Span;
 use tracing::field::Empty;
-use vaylix_access::BoxFuture;
 use vaylix_http::Permit;
 use vaylix_http::grpc::is_grpc;
+use vaylix_services::BoxFuture;
 use vaylix_telemetry::Trace;
 
 use crate::incoming::Incoming;

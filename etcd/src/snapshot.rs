@@ -4,12 +4,12 @@ use std::io::{self, ErrorKind, Write};
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use vaylix_access::Work;
-use vaylix_access::etcd::SnapshotContents;
 use vaylix_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 use vaylix_etcd_snapshot::{Contents, Layout, Lease};
 use vaylix_proto::OperationKind;
+use vaylix_services::Work;
+use vaylix_services::etcd::SnapshotContents;
 
 use crate::cluster::CLUSTER_VERSION;
 use crate::incoming::Incoming;

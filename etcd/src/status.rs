@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use vaylix_access::etcd::{self, OverBudget, Refusal};
-use vaylix_access::{CallError, errors};
 use vaylix_http::ClientCertificate;
 pub(crate) use vaylix_http::grpc::Code;
 use vaylix_proto::{self as proto, ErrorReply};
+use vaylix_services::etcd::{self, OverBudget, Refusal};
+use vaylix_services::{CallError, errors};
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
 

@@ -7,10 +7,10 @@ use std::pin::pin;
 
 use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
-use vaylix_access::etcd::{KeyEvent, Notice, Span, SpanWatches, Subject};
 use vaylix_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use vaylix_services::etcd::{KeyEvent, Notice, Span, SpanWatches, Subject};
 
 use crate::incoming::Incoming;
 use crate::limits::{NOTIFY_EVERY, PROGRESS_POLL, VALUE_BYTES_DEFAULT};

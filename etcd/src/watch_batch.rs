@@ -4,11 +4,11 @@
 use std::collections::HashMap;
 
 use prost::Message as _;
-use vaylix_access::etcd::{EventId, KeyEvent};
 use vaylix_etcd_proto::etcdserverpb::WatchResponse;
 use vaylix_etcd_proto::mvccpb::Event;
 use vaylix_etcd_proto::mvccpb::event::EventType;
 use vaylix_http::grpc;
+use vaylix_services::etcd::{EventId, KeyEvent};
 
 use crate::kv::key_value;
 use crate::outgoing::{Outgoing, internal};

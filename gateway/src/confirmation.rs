@@ -8,9 +8,9 @@ use vaylix_consensus::{Arrival, Consistency, View};
 use vaylix_proto::table::Class;
 use vaylix_proto::{Command, ErrorReply};
 
-use crate::core::Gateway;
-use crate::core::execute::{read_error, shows_replicated_state};
-use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::Gateway;
+use crate::execute::{read_error, shows_replicated_state};
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 
 impl Gateway {
     /// The arrival of the requests that have been received completely by now.

@@ -10,6 +10,6 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
 }
 
 /// A time in unix milliseconds, for messages.
-pub(crate) fn rfc3339(time_ms: u64) -> String {
+pub fn rfc3339(time_ms: u64) -> String {
     vaylix_settings::timestamp::rfc3339(time_ms).unwrap_or_else(|| format!("{time_ms} ms since 1970"))
 }

@@ -279,12 +279,12 @@ pub(crate) fn in_transaction(position: usize, mut refusal: ErrorReply) -> ErrorR
 }
 
 /// The refusal of a backup by a node whose state may be old. Nothing has happened, and another node may be current.
-pub(crate) fn backup_not_current(reason: &str) -> ErrorReply {
+pub fn backup_not_current(reason: &str) -> ErrorReply {
     ErrorReply::new(Code::EngineWorkerClosed, format!("no backup was made: {reason}"))
 }
 
 /// The failure to restore the keys of a backup whose prefixes are restored.
-pub(crate) fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
+pub fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
     refusal.message =
         format!("the prefix settings were restored, but restoring the keys failed: {}", refusal.message)
             .into();
@@ -292,7 +292,7 @@ pub(crate) fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
 }
 
 /// The failure to restore the users of a backup whose keys are restored.
-pub(crate) fn after_keys(mut refusal: ErrorReply) -> ErrorReply {
+pub fn after_keys(mut refusal: ErrorReply) -> ErrorReply {
     refusal.message =
         format!("the keys were restored, but restoring the users failed: {}", refusal.message).into();
     refusal
@@ -308,7 +308,7 @@ fn aborted(what: impl Display, refusal: &ErrorReply) -> ErrorReply {
 macro_rules! named {
     ($($(#[$doc:meta])+ $name:ident, $code:ident, $message:literal;)+) => {$(
         $(#[$doc])+
-        pub(crate) fn $name(what: impl Display) -> ErrorReply {
+        pub fn $name(what: impl Display) -> ErrorReply {
             ErrorReply::new(Code::$code, &*redact(&format!($message, what)))
         }
     )+};
@@ -390,7 +390,7 @@ pub(crate) fn locked(user: impl Display, left: Duration) -> ErrorReply {
 }
 
 /// An error of the engine; the message says so.
-pub(crate) fn engine(code: Code, failure: impl Display) -> ErrorReply {
+pub fn engine(code: Code, failure: impl Display) -> ErrorReply {
     ErrorReply::new(code, format!("engine failure: {failure}"))
 }
 

@@ -14,12 +14,12 @@ use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, Needs, Rules};
 use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply, ScanPage, Text, WriteId};
 
-use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::request::AuditedResponse;
-use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
-use crate::core::write::WriteError;
-use crate::core::write::pipeline::Pending;
-use crate::core::{
+use crate::limits::KEYS_INLINE_MAX;
+use crate::request::AuditedResponse;
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
+use crate::write::WriteError;
+use crate::write::pipeline::Pending;
+use crate::{
     AuditDetails, Authority, ClientContext, Draft, Effects, Gateway, Identity, Keys, Metric, RequestContext,
     errors, leases,
 };
@@ -87,12 +87,12 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-036` or `SRV-037` when this node cannot guarantee the consistency of the read, `SRV-005` while it stops.
-    pub(crate) async fn view(&self, linearizable: bool) -> Result<View, ErrorReply> {
+    pub async fn view(&self, linearizable: bool) -> Result<View, ErrorReply> {
         self.view_since(None, linearizable).await
     }
 
     /// The view for a read of this client, if it is available without waiting.
-    pub(crate) fn view_now_for(&self, client: &ClientContext, linearizable: bool) -> Option<View> {
+    pub fn view_now_for(&self, client: &ClientContext, linearizable: bool) -> Option<View> {
         let linearizable = linearizable || client.linearizable_reads;
         match client.read_time_ms {
             Some(time_ms) if !linearizable && self.node.is_caught_up() => {
@@ -103,11 +103,7 @@ impl Gateway {
     }
 
     /// The view for a read of this client. It fails as [`view`](Self::view) does.
-    pub(crate) async fn view_for(
-        &self,
-        client: &ClientContext,
-        linearizable: bool,
-    ) -> Result<View, ErrorReply> {
+    pub async fn view_for(&self, client: &ClientContext, linearizable: bool) -> Result<View, ErrorReply> {
         match self.view_now_for(client, linearizable) {
             Some(view) => Ok(view),
             None => self.view(linearizable || client.linearizable_reads).await,
@@ -405,7 +401,7 @@ impl Gateway {
     }
 
     /// The state between two log entries. While an entry is being applied, a blocking thread does the wait.
-    pub(crate) async fn root(&self) -> Result<StateView, ErrorReply> {
+    pub async fn root(&self) -> Result<StateView, ErrorReply> {
         let reader = self.reader.clone();
         match reader.try_root() {
             Some(root) => Ok(root),
@@ -634,7 +630,7 @@ fn pong(message: Option<&Text>) -> Reply {
 }
 
 /// The error that a client gets when a proposal was not executed.
-pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
+pub fn proposal_error(error: ProposeError) -> ErrorReply {
     match error {
         ProposeError::Failed(failure) if failure.code() == Code::FrameTooLarge => {
             ErrorReply::new(failure.code(), failure.to_string())
@@ -665,7 +661,8 @@ pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
     }
 }
 
-pub(crate) fn read_error(error: ReadError) -> ErrorReply {
+/// The response to a read that the node could not serve.
+pub fn read_error(error: ReadError) -> ErrorReply {
     match error {
         ReadError::NotLeader { leader } => errors::not_leader_for_read(leader.as_ref()),
         ReadError::Unconfirmed => errors::unconfirmed(),

@@ -1,9 +1,9 @@
 //! The gateway: the one way for clients to a node.
 //!
-//! A request takes four steps, each in a module of its own: [`authentication`](crate::core::auth::authentication)
-//! knows who sends it, [`authorization`](crate::core::request::authorization) refuses it or returns it as
-//! authorized, [`execute`](crate::core::execute) executes only what was authorized, and
-//! [`recorder`](crate::core::request::recorder) takes its audit events and metrics when it is answered.
+//! A request takes four steps, each in a module of its own: [`authentication`](crate::auth::authentication)
+//! knows who sends it, [`authorization`](crate::request::authorization) refuses it or returns it as
+//! authorized, [`execute`](crate::execute) executes only what was authorized, and
+//! [`recorder`](crate::request::recorder) takes its audit events and metrics when it is answered.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -14,30 +14,28 @@ use vaylix_engine::state::Reader;
 use vaylix_fairness::{Buckets, ResponseRoom, Rooms};
 use vaylix_proto::{ErrorReply, api_token};
 
-use crate::core::activity::{self, totals::UserTotals};
-use crate::core::audit::{self, token_uses};
-use crate::core::auth::abandoned::AbandonedChecks;
-use crate::core::auth::authentication::Authenticator;
-use crate::core::auth::jwt::Jwts;
-use crate::core::auth::lockout::Failures;
-use crate::core::auth::password::Hasher;
-use crate::core::auth::refused_passwords::RefusedPasswords;
-use crate::core::auth::session::Sessions;
-use crate::core::auth::token::Tokens;
-use crate::core::counters::Counters;
-use crate::core::hooks::Hooks;
-use crate::core::limits::memory::Memory;
-use crate::core::limits::{LONG_READS_AT_ONCE_MAX, TOKEN_LOGIN_EVENTS, TRANSFERS_AT_ONCE_MAX, fill};
-use crate::core::request::authorization::AccessRules;
-use crate::core::request::recorder::Recorder;
-use crate::core::server_info::ServerInfo;
-use crate::core::settings::{Administrator, Authentication, Settings};
-use crate::core::start_writes::StartWrites;
-use crate::core::user_limit::{self, UserLimits};
-use crate::core::watch::{Hub, hub};
-use crate::core::{
-    ClientContext, ConcurrencyLimit, Connection, Identity, Limits, errors, forwarding, leases,
-};
+use crate::activity::{self, totals::UserTotals};
+use crate::audit::{self, token_uses};
+use crate::auth::abandoned::AbandonedChecks;
+use crate::auth::authentication::Authenticator;
+use crate::auth::jwt::Jwts;
+use crate::auth::lockout::Failures;
+use crate::auth::password::Hasher;
+use crate::auth::refused_passwords::RefusedPasswords;
+use crate::auth::session::Sessions;
+use crate::auth::token::Tokens;
+use crate::counters::Counters;
+use crate::hooks::Hooks;
+use crate::limits::memory::Memory;
+use crate::limits::{LONG_READS_AT_ONCE_MAX, TOKEN_LOGIN_EVENTS, TRANSFERS_AT_ONCE_MAX, fill};
+use crate::request::authorization::AccessRules;
+use crate::request::recorder::Recorder;
+use crate::server_info::ServerInfo;
+use crate::settings::{Administrator, Authentication, Settings};
+use crate::start_writes::StartWrites;
+use crate::user_limit::{self, UserLimits};
+use crate::watch::{Hub, hub};
+use crate::{ClientContext, ConcurrencyLimit, Connection, Identity, Limits, errors, forwarding, leases};
 
 /// The only access to a node for clients. Cloning gives another handle.
 #[derive(Clone)]
@@ -53,30 +51,30 @@ impl std::ops::Deref for Gateway {
 
 /// What all handles of a gateway share. No other crate can reach its fields.
 pub struct Inner {
-    pub(crate) node: Node,
-    pub(crate) reader: Reader,
+    pub node: Node,
+    pub reader: Reader,
     pub(crate) limits: Limits,
-    pub(crate) server_info: ServerInfo,
-    pub(crate) auth: Authenticator,
-    pub(crate) rules: AccessRules,
+    pub server_info: ServerInfo,
+    pub auth: Authenticator,
+    pub rules: AccessRules,
     /// Reads of many keys, and other work that is too long for a thread that serves connections.
-    pub(crate) long_reads: ConcurrencyLimit,
+    pub long_reads: ConcurrencyLimit,
     /// Waits for the end of the batch that is being applied. They must not queue behind long reads.
     pub(crate) state_waits: ConcurrencyLimit,
     /// Copies of the whole state on their way to or from clients.
-    pub(crate) transfers: ConcurrencyLimit,
+    pub transfers: ConcurrencyLimit,
     /// The requests of each user that are on their way to the leader.
     pub(crate) forwarded: Rooms,
-    pub(crate) recorder: Arc<Recorder>,
-    pub(crate) memory: Memory,
-    pub(crate) response_room: ResponseRoom,
+    pub recorder: Arc<Recorder>,
+    pub memory: Memory,
+    pub response_room: ResponseRoom,
     /// The connections of the data plane, and the streams of the other listeners.
-    pub(crate) sessions: Sessions,
-    pub(crate) watches: Hub,
+    pub sessions: Sessions,
+    pub watches: Hub,
     pub(crate) user_limits: UserLimits,
-    pub(crate) start_writes: StartWrites,
-    /// Weak, because each feature holds the gateway.
-    pub(crate) hooks: OnceLock<Weak<dyn Hooks>>,
+    pub start_writes: StartWrites,
+    /// Weak, because each service holds the gateway.
+    pub hooks: OnceLock<Weak<dyn Hooks>>,
     /// Tasks that end when the gateway is closed.
     tasks: Mutex<Vec<AbortHandle>>,
 }
@@ -96,7 +94,8 @@ pub enum OpenError {
 }
 
 impl Gateway {
-    pub(crate) async fn open(node: Node, settings: &Settings, audit: audit::Log) -> Result<Self, OpenError> {
+    /// Opens the gateway to `node`. It serves requests once the services have set their hooks.
+    pub async fn open(node: Node, settings: &Settings, audit: audit::Log) -> Result<Self, OpenError> {
         let (administrator, accepts_well_known) = match &settings.authentication {
             Authentication::Required { administrator, accepts_well_known } => {
                 (Some(administrator), *accepts_well_known)
@@ -184,17 +183,18 @@ impl Gateway {
         })
     }
 
-    /// Fails with `SRV-005` after the server has dropped the features.
+    /// Fails with `SRV-005` after the server has dropped the services.
     pub(crate) fn hooks(&self) -> Result<Arc<dyn Hooks>, ErrorReply> {
         self.hooks.get().and_then(Weak::upgrade).ok_or_else(errors::closed)
     }
 
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    /// Runs a task until the gateway is closed.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().push(tokio::spawn(task).abort_handle());
     }
 
     /// The time of the log, in unix milliseconds.
-    pub(crate) fn now_ms(&self) -> u64 {
+    pub fn now_ms(&self) -> u64 {
         self.node.local().now_ms
     }
 
@@ -317,7 +317,7 @@ impl Gateway {
     }
 
     /// The configured name of this node, or else its id.
-    pub(crate) fn node_name(&self, status: &Status) -> String {
+    pub fn node_name(&self, status: &Status) -> String {
         self.server_info.node_id.clone().unwrap_or_else(|| status.identity.node.to_string())
     }
 }

@@ -1,22 +1,24 @@
-//! All that the core asks of the features.
+//! All that the gateway asks of the services.
 
 use tokio::sync::OwnedMutexGuard;
 use vaylix_consensus::{BoxFuture, Payload};
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_proto::{ErrorReply, Reply, WriteId};
 
-use crate::core::auth::jwt::{Accepted, Rejection};
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Effects, Listener, Policy, RequestContext};
+use crate::auth::jwt::{Accepted, Rejection};
+use crate::request::admission::AuthorizedCommand;
+use crate::{Effects, Listener, Policy, RequestContext};
 
-pub(crate) trait Hooks: Send + Sync {
-    /// Executes a command that the core has authorized, and does not execute itself.
+/// The calls that the services implement. The gateway knows them in no other way.
+pub trait Hooks: Send + Sync {
+    /// Executes a command that the gateway has authorized, and does not execute itself.
     fn execute<'a>(
         &'a self,
         authorized: AuthorizedCommand,
         context: &'a mut RequestContext,
     ) -> BoxFuture<'a, Result<Reply, ErrorReply>>;
 
+    /// The rule that every write under a managed prefix must pass.
     fn write_rule(&self) -> &dyn WriteRule;
 
     /// Accepts a bearer JWT if these rules do, without waiting for newer rules or keys.
@@ -32,14 +34,15 @@ pub(crate) trait Hooks: Send + Sync {
 
 /// What a [`WriteRule`] knows about the origin of a write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Requester {
-    pub(crate) listener: Listener,
+pub struct Requester {
+    /// Where the write arrived.
+    pub listener: Listener,
     /// See [`Caller::allow_ending_pauses`](crate::Caller::allow_ending_pauses).
-    pub(crate) may_end_pauses: bool,
+    pub may_end_pauses: bool,
 }
 
-/// A feature's rule for the writes under managed prefixes. Only the leader applies it, before it proposes.
-pub(crate) trait WriteRule: Sync {
+/// A service's rule for the writes under managed prefixes. Only the leader applies it, before it proposes.
+pub trait WriteRule: Sync {
     /// Checks each value by itself. Returns whether the write also needs [`lock_and_check`](Self::lock_and_check).
     fn check_values(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> Result<bool, ErrorReply>;
 

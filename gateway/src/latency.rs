@@ -80,7 +80,7 @@ pub struct RequestTimes {
 
 /// How long the requests of every class took.
 #[derive(Debug, Default)]
-pub(crate) struct Latencies {
+pub struct Latencies {
     all: [SharedDurationHistogram; RequestClass::ALL.len()],
     /// The requests that were refused or failed. `all` counts them too.
     failed: [SharedDurationHistogram; RequestClass::ALL.len()],
@@ -95,7 +95,7 @@ impl Latencies {
     }
 
     /// The requests of one class that were neither refused nor failed.
-    pub(crate) fn done(&self, class: RequestClass) -> DurationHistogram {
+    pub fn done(&self, class: RequestClass) -> DurationHistogram {
         self.of(class).since(&self.failed[class as usize].get())
     }
 
@@ -103,7 +103,7 @@ impl Latencies {
         self.all[class as usize].get()
     }
 
-    pub(crate) fn get(&self) -> Vec<RequestTimes> {
+    pub fn get(&self) -> Vec<RequestTimes> {
         RequestClass::ALL.into_iter().map(|class| RequestTimes { class, durations: self.of(class) }).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Settings of other components that INFO and the status commands report.
 //!
-//! The access layer does not depend on sockets, TLS or files; the server passes these values in. All values that change
+//! The gateway does not depend on sockets, TLS or files; the server passes these values in. All values that change
 //! while the server runs come from the node or from the counters.
 
 use std::path::{Path, PathBuf};

@@ -6,10 +6,10 @@ use vaylix_engine::BackupDir;
 use vaylix_fairness::Rate;
 use vaylix_proto::Text;
 
-use crate::core::audit;
-use crate::core::auth::lockout::Lockout;
-use crate::core::auth::secret::Secret;
-use crate::core::server_info::ServerInfo;
+use crate::audit;
+use crate::auth::lockout::Lockout;
+use crate::auth::secret::Secret;
+use crate::server_info::ServerInfo;
 
 /// How long a token of etcd's API holds without a use, unless the operator says otherwise.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(60 * 60);

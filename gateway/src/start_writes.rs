@@ -8,22 +8,23 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::core::Gateway;
+use crate::Gateway;
 
 /// How long a write may keep a node unready after the node has caught up with its cluster.
 const START_WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A write that belongs to the start of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum StartWrite {
+pub enum StartWrite {
     /// Administrator credentials that the operator has changed.
     Administrator,
+    /// The URL at which this node serves etcd's API.
     EtcdUrl,
 }
 
 impl StartWrite {
     /// Why the node is not ready while this write is pending.
-    pub(crate) fn reason(self) -> &'static str {
+    pub fn reason(self) -> &'static str {
         match self {
             Self::Administrator => "the node has not applied its configured administrator yet",
             Self::EtcdUrl => "the node has not advertised its etcd API URL yet",
@@ -33,23 +34,23 @@ impl StartWrite {
 
 /// The pending writes of a node.
 #[derive(Default)]
-pub(crate) struct StartWrites(Mutex<BTreeSet<StartWrite>>);
+pub struct StartWrites(Mutex<BTreeSet<StartWrite>>);
 
 impl StartWrites {
-    pub(crate) fn first_pending(&self) -> Option<StartWrite> {
+    pub fn first_pending(&self) -> Option<StartWrite> {
         self.0.lock().first().copied()
     }
 }
 
 /// Keeps a node unready until it is dropped, or until [`START_WRITE_TIME_MAX`] has passed.
-pub(crate) struct PendingWrite {
+pub struct PendingWrite {
     _done: oneshot::Sender<()>,
 }
 
 impl PendingWrite {
     /// Ends the wait when the other members have applied the write too, or have not responded in time. A script that
     /// has seen this node ready may go on at any other node.
-    pub(crate) async fn end_when_replicated(self, gateway: &Gateway) {
+    pub async fn end_when_replicated(self, gateway: &Gateway) {
         let behind = gateway.members_behind().await;
         if !behind.is_empty() {
             tracing::debug!(?behind, "not all members have applied a write of this node's start");
@@ -59,7 +60,7 @@ impl PendingWrite {
 
 impl Gateway {
     /// Call this before the probes are served, so that a ready node never becomes unready for its start.
-    pub(crate) fn begin_start_write(&self, write: StartWrite) -> PendingWrite {
+    pub fn begin_start_write(&self, write: StartWrite) -> PendingWrite {
         self.start_writes.0.lock().insert(write);
 
         let (sender, dropped) = oneshot::channel();

@@ -7,11 +7,11 @@ mod messages;
 use futures_util::{StreamExt as _, stream};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
-use vaylix_access::Work;
-use vaylix_access::errors::invalid;
-use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Reason};
 use vaylix_proto::ErrorReply;
+use vaylix_services::Work;
+use vaylix_services::errors::invalid;
+use vaylix_services::flags::Evaluator;
 
 use self::messages::{Event, Question, Resolution, Typed};
 use crate::listener::{Answer, Connection, Listener};

@@ -5,8 +5,8 @@
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use prost::Message;
-use vaylix_access::errors::invalid;
 use vaylix_proto::ErrorReply;
+use vaylix_services::errors::invalid;
 
 use crate::listener::{Answer, Listener};
 use crate::rpc::{self, Call, Failure, Status};

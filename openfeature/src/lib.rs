@@ -1,6 +1,6 @@
 //! A listener for the providers of OpenFeature. `docs/flags.md` says what it serves.
 //!
-//! It holds no flags. It reaches them through [`vaylix_access::flags`] alone, so users, rights and audit are those
+//! It holds no flags. It reaches them through [`vaylix_services::flags`] alone, so users, rights and audit are those
 //! of the other listeners.
 //!
 //! | Module | Is |

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vaylix_access::Rate;
+use vaylix_services::Rate;
 
 /// Lines in the log about refused providers.
 pub(crate) const WARNINGS: Rate = Rate { per_second: 1, burst: 5 };

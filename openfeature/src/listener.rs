@@ -8,15 +8,15 @@ use axum::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vaylix_access::flags::Flags;
-use vaylix_access::{
-    Access, BoxFuture, Bucket, Gateway, Metric, Reports, SharedConnection, TokenKey, UserTotals,
-};
 use vaylix_http::{
     Client, Failure, Forwarded, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
     counted_body,
 };
 use vaylix_proto::{Code, ErrorReply, Text};
+use vaylix_services::flags::Flags;
+use vaylix_services::{
+    BoxFuture, Bucket, Gateway, Metric, Reports, Services, SharedConnection, TokenKey, UserTotals,
+};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::cors::Page;
@@ -27,7 +27,7 @@ use crate::limits::{
 use crate::rpc::{self, Form};
 use crate::{evaluation, health, ofrep, sync};
 
-const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Flags;
+const LISTENER: vaylix_services::Listener = vaylix_services::Listener::Flags;
 
 /// The settings of the listener.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct Settings {
 pub fn serve(
     socket: Socket,
     Settings { tls, origins, connections_max }: Settings,
-    Access { gateway, flags, reports, .. }: &Access,
+    Services { gateway, flags, reports, .. }: &Services,
     token_key: TokenKey,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, io::Result<()>> {
@@ -110,7 +110,7 @@ pub(crate) struct Connection {
 #[derive(Clone)]
 pub(crate) struct Requester {
     /// Behind a trusted proxy, each request has its own address.
-    pub(crate) client: vaylix_access::Connection,
+    pub(crate) client: vaylix_services::Connection,
     accepted: Arc<SharedConnection>,
 }
 

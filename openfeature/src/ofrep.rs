@@ -14,11 +14,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use twox_hash::XxHash3_128;
-use vaylix_access::Work;
-use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
+use vaylix_services::Work;
+use vaylix_services::flags::Evaluator;
 
 use crate::listener::{Answer, Connection, Listener};
 use crate::request::Login;

@@ -11,11 +11,11 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, Response};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
-use vaylix_access::errors::{busy, invalid};
-use vaylix_access::{Caller, ClientContext, claim_of, errors};
 use vaylix_fairness::{SMALL_RESPONSE_BYTES, User};
 use vaylix_http::{Permit, bearer_token, charged_body};
 use vaylix_proto::{Code, Credential, ErrorReply, Text};
+use vaylix_services::errors::{busy, invalid};
+use vaylix_services::{Caller, ClientContext, claim_of, errors};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
 use crate::listener::{Connection, Listener};
@@ -127,7 +127,7 @@ impl Listener {
                      Bearer, as X-API-Key, or as token=… in the selector";
                 let refusal = ErrorReply::new(Code::AuthenticationRequired, MESSAGE);
                 let Some(token) = token else {
-                    self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
+                    self.gateway.counters().increment(vaylix_services::Metric::LoginsFailed);
                     self.gateway.totals_of(None).count_refusal();
                     return Err(refusal);
                 };

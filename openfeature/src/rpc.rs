@@ -9,11 +9,11 @@ use futures_util::{Stream, StreamExt as _};
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use serde_json::{Value, json};
-use vaylix_access::errors::invalid;
 use vaylix_http::grpc;
 pub(crate) use vaylix_http::grpc::Code as Status;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
+use vaylix_services::errors::invalid;
 
 /// The flag in the prefix of Connect's last message, which says how the stream has ended.
 const END_OF_STREAM: u8 = 2;

@@ -2,10 +2,10 @@
 
 use futures_util::{Stream, stream};
 use http::{HeaderMap, HeaderValue};
-use vaylix_access::flags::{FlagEvent, FlagEvents};
-use vaylix_access::{BoxFuture, ClientContext, errors};
 use vaylix_http::Permit;
 use vaylix_proto::ErrorReply;
+use vaylix_services::flags::{FlagEvent, FlagEvents};
+use vaylix_services::{BoxFuture, ClientContext, errors};
 
 use crate::limits::SILENCE_MAX;
 use crate::listener::Listener;

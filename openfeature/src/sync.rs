@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use prost::Message;
 use prost_types::Struct;
-use vaylix_access::errors::invalid;
-use vaylix_access::flags::{FlagStream, Snapshot};
-use vaylix_access::{Charge, Work};
 use vaylix_http::grpc;
 use vaylix_proto::ErrorReply;
+use vaylix_services::errors::invalid;
+use vaylix_services::flags::{FlagStream, Snapshot};
+use vaylix_services::{Charge, Work};
 
 use crate::listener::{Answer, Connection, Listener};
 use crate::request::Login;

@@ -835,7 +835,7 @@ macro_rules! operations {
 operations! {
     // The audit log calls it as the command that reads the same.
     ListKeys "SCAN" reads(Pattern(READ));
-    // `access/src/configuration` has what these need on keys.
+    // `services/src/configuration` has what these need on keys.
     Plan "PLAN" reads(Login);
     Apply "APPLY" writes(Login).audited();
     ListHistory "LIST_HISTORY" reads(Login);
@@ -844,7 +844,7 @@ operations! {
     SetPrefix "SET_PREFIX" changes(Permission::Admin).in_maintenance();
     DeletePrefix "DELETE_PREFIX" changes(Permission::Admin).in_maintenance();
     SetQuota "SET_QUOTA" changes(Permission::Admin).in_maintenance();
-    // `access/src/status/usage.rs` has what a user sees.
+    // `services/src/status/usage.rs` has what a user sees.
     ShowUsage "SHOW_USAGE" shows(Login);
     ForgetKey "FORGET_KEY" changes(Permission::Admin).in_maintenance();
     TransferLeadership "TRANSFER_LEADERSHIP" changes(Permission::Admin).in_maintenance();
@@ -899,10 +899,10 @@ operations! {
     EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
     ListLocks "SHOW_LOCKS" Opcode::ShowLocks.rules();
     ListLeases "SHOW_LEASES" Opcode::ShowLeases.rules();
-    // `access/src/flags` has what they need on the prefix of the set.
+    // `services/src/flags` has what they need on the prefix of the set.
     ReadFlags "READ_FLAGS" reads(Login);
     EvaluateFlags "EVALUATE_FLAGS" reads(Login);
-    // The calls of etcd's API. `access/src/etcd/rights.rs` has what they need on keys.
+    // The calls of etcd's API. `services/src/etcd/rights.rs` has what they need on keys.
     EtcdRead "ETCD_READ" reads(Login);
     EtcdWatch "ETCD_WATCH" reads(Login);
     EtcdWrite "ETCD_WRITE" writes(Login);

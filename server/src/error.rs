@@ -3,13 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 
-use vaylix_access::OpenError;
-use vaylix_access::audit::VerifyError;
 use vaylix_client::protocol as client;
 use vaylix_consensus::StartError;
 use vaylix_dataplane::server::BindError;
 use vaylix_engine::StorageError;
 use vaylix_proto::Code;
+use vaylix_services::OpenError;
+use vaylix_services::audit::VerifyError;
 use vaylix_tls as tls;
 
 /// Why the server or a subcommand failed.

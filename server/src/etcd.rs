@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::runtime::Handle;
 use tracing::{info, warn};
-use vaylix_access::{Access, TokenKey};
 use vaylix_etcd::{KEY_BYTES_DEFAULT, Settings, VALUE_BYTES_DEFAULT, connections_within};
 use vaylix_http::Socket;
+use vaylix_services::{Services, TokenKey};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::control_plane::advertised_address;
@@ -59,7 +59,7 @@ impl Bound {
         self,
         listeners: &mut Listeners,
         options: &Options,
-        access: &Access,
+        services: &Services,
         (tls, token_key): (Option<SharedTlsConfig>, TokenKey),
         advertised: &str,
     ) {
@@ -69,7 +69,7 @@ impl Bound {
             if options.etcd_client_ca.is_some() {
                 warn!("--etcd-client-ca has no effect without --etcd-port");
             }
-            return access.etcd.announce_url(None);
+            return services.etcd.announce_url(None);
         };
         let addresses = match &options.etcd_advertise_addr {
             Some(given) => [Some(given.clone()), Some(given.clone())],
@@ -77,14 +77,14 @@ impl Bound {
         };
         let [announced, url] =
             addresses.map(|address| address.map(|address| format!("{scheme}://{address}")));
-        access.etcd.announce_url(announced);
+        services.etcd.announce_url(announced);
         let branch_len_max = options.etcd_max_txn_ops;
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
         let tls = tls.map(SharedTlsConfig::for_etcd);
         let user_rule = options.admin_cert_user.map(Into::into);
         listeners.start(&Handle::current(), "the etcd API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max, branch_len_max };
-            vaylix_etcd::serve(socket, settings, access, shutdown)
+            vaylix_etcd::serve(socket, settings, services, shutdown)
         });
     }
 }

@@ -6,8 +6,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
-use vaylix_access::{BoxFuture, Gateway};
 use vaylix_http::{Network, Socket};
+use vaylix_services::{BoxFuture, Gateway};
 
 use crate::options::Options;
 

@@ -4,9 +4,9 @@
 use clap::Args;
 use tokio::runtime::{Builder, Handle};
 use tracing::info;
-use vaylix_access::{Access, TokenKey};
 use vaylix_http::Socket;
 use vaylix_openfeature::{Settings, connections_within, parse_origin};
+use vaylix_services::{Services, TokenKey};
 use vaylix_settings::Unit;
 use vaylix_tls::SharedTlsConfig;
 
@@ -73,7 +73,7 @@ impl Bound {
     pub(crate) fn serve(
         self,
         listeners: &mut Listeners,
-        access: &Access,
+        services: &Services,
         tls: Option<SharedTlsConfig>,
         key: TokenKey,
     ) {
@@ -82,7 +82,7 @@ impl Bound {
         let name = "the feature flag listener";
         listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, ..settings };
-            let served = vaylix_openfeature::serve(socket, settings, access, key, shutdown);
+            let served = vaylix_openfeature::serve(socket, settings, services, key, shutdown);
             let run =
                 || Builder::new_multi_thread().thread_name("flags").enable_all().build()?.block_on(served);
             Box::pin(async { tokio::task::spawn_blocking(run).await? })

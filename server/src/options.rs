@@ -11,13 +11,13 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use vaylix_access::Limits;
-use vaylix_access::etcd::TOKEN_TTL_DEFAULT;
 use vaylix_consensus::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STATE_CHECK_ENTRIES_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
 use vaylix_etcd::{BRANCH_LEN_DEFAULT, BRANCH_LEN_MAX};
 use vaylix_http::Network;
+use vaylix_services::Limits;
+use vaylix_services::etcd::TOKEN_TTL_DEFAULT;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;

@@ -109,7 +109,7 @@ pub(crate) fn publish_authority(source: &Source, data_dir: &Path) -> Result<(), 
 }
 
 /// What the status of the node says of a configuration from this source.
-pub(crate) fn for_status(source: &Source, config: &TlsConfig) -> vaylix_access::Certificate {
+pub(crate) fn for_status(source: &Source, config: &TlsConfig) -> vaylix_services::Certificate {
     let vaylix_tls::Certificate { subject, fingerprint, not_before_ms, not_after_ms } =
         config.certificate().clone();
     let of_authorities = config.first_authority_to_expire().map_or(u64::MAX, |first| first.not_after_ms);
@@ -117,7 +117,7 @@ pub(crate) fn for_status(source: &Source, config: &TlsConfig) -> vaylix_access::
         Identity::Automatic(automatic) => Some(automatic),
         Identity::Files { .. } => None,
     };
-    vaylix_access::Certificate {
+    vaylix_services::Certificate {
         subject,
         fingerprint,
         not_before_ms,

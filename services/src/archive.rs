@@ -6,13 +6,12 @@ use std::sync::{Arc, OnceLock};
 use vaylix_archive::{Archiver, Error};
 use vaylix_consensus::ClusterId;
 use vaylix_engine::op::KeyWrite;
+use vaylix_gateway::convert::{now_ms, rfc3339};
+use vaylix_gateway::for_services::{CancelOnDrop, ConcurrencyLimit, Operation, read_error, size_limits};
+use vaylix_gateway::{CallError, CallFuture, Caller, errors};
 use vaylix_proto::{Code, ErrorReply, OperationKind};
 
 use crate::configuration::check_reads_prefix;
-use crate::core::convert::{now_ms, rfc3339};
-use crate::core::execute::read_error;
-use crate::core::limits::concurrency_limit::CancelOnDrop;
-use crate::core::{CallError, CallFuture, Caller, ConcurrencyLimit, Operation, errors, size_limits};
 
 pub use vaylix_archive::{Drill, DrillOutcome, Phase, Range, Schedule, Status};
 

@@ -1,9 +1,9 @@
 //! Commands that change the membership or the leader of the cluster.
 
 use vaylix_consensus::{BoxFuture, MemberRelease, MembershipError};
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{CallFuture, Caller, Gateway, errors};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply};
-
-use crate::core::{CallFuture, Caller, Gateway, Operation, errors};
 
 /// CLUSTER JOIN, CLUSTER REMOVE, PROMOTE FOLLOWER, PAUSE and RESUME REPLICATION.
 ///

@@ -1,23 +1,19 @@
-//! Builds the features on the gateway, and gives each its commands and forwarded requests.
+//! Builds the services on the gateway, and gives each its commands and forwarded requests.
 
 use std::sync::Arc;
 
 use vaylix_consensus::{BoxFuture, ForwardHandler, Node, host};
 use vaylix_engine::dump::Purpose;
+use vaylix_gateway::for_services::{
+    Accepted, AuthorizedCommand, Hooks, Rejection, WriteRule, cache_sharing, commands,
+};
+use vaylix_gateway::{Authentication, Format, Gateway, OpenError, RequestContext, Settings, audit, errors};
+use vaylix_policy::Policy;
 use vaylix_proto::{Command, Dump, ErrorReply, Reply};
 
 use crate::archive::Archive;
 use crate::backup::{Backups, verification_reply};
 use crate::configuration::Configuration;
-use crate::core::auth::cache_sharing;
-use crate::core::auth::jwt::{Accepted, Rejection};
-use crate::core::forwarding::commands;
-use crate::core::forwarding::format::Format;
-use crate::core::gateway::OpenError;
-use crate::core::hooks::{Hooks, WriteRule};
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::settings::{Authentication, Settings};
-use crate::core::{Gateway, Policy, RequestContext, audit, errors};
 use crate::etcd::{self, Etcd};
 use crate::flags::Flags;
 use crate::identity::{self, Issuers};
@@ -27,9 +23,9 @@ use crate::users::Users;
 use crate::users::show::show_whoami;
 use crate::{cluster, locks};
 
-/// The access layer of one node. Keep it until [`Gateway::close`]: the gateway does not keep the features alive.
+/// The services of one node. Keep them until [`Gateway::close`]: the gateway does not keep them alive.
 #[expect(missing_docs, reason = "the type of each field says what it is")]
-pub struct Access {
+pub struct Services {
     pub gateway: Gateway,
     pub archive: Archive,
     pub backups: Backups,
@@ -42,8 +38,8 @@ pub struct Access {
     pub users: Users,
 }
 
-impl Access {
-    /// Opens the access to `node`, and applies the configured administrator.
+impl Services {
+    /// Opens the gateway to `node` and its services, and applies the configured administrator.
     ///
     /// # Errors
     /// `SRV-028` when the audit log does not verify, `SRV-004` when it cannot be written, `SRV-026` when access records
@@ -68,7 +64,7 @@ impl Access {
         let maintenance = Maintenance::new(gateway.clone());
         let reports = Reports::new(gateway.clone(), backups.clone(), maintenance.clone());
         let users = Users::new(gateway.clone());
-        let access = Arc::new(Self {
+        let services = Arc::new(Self {
             archive: Archive::new(),
             configuration: Configuration::new(gateway.clone(), flags.clone()),
             etcd: Etcd::new(gateway.clone(), reports.clone()),
@@ -80,31 +76,32 @@ impl Access {
             maintenance,
             reports,
         });
-        access.gateway.hooks.get_or_init(|| Arc::<Self>::downgrade(&access));
+        services.gateway.hooks.get_or_init(|| Arc::<Self>::downgrade(&services));
         if let Authentication::Required { administrator, .. } = settings.authentication {
-            access.users.apply_administrator(administrator).await?;
+            services.users.apply_administrator(administrator).await?;
         }
-        Ok(access)
+        Ok(services)
     }
 
     /// Accepts forwarded requests. `control_plane` answers [`Format::Operation`] and [`Format::Figures`].
     pub fn accept_forwarded(self: &Arc<Self>, control_plane: ForwardHandler) {
         // The node keeps the handler, so the handler must not keep the node.
-        let access = Arc::downgrade(self);
+        let services = Arc::downgrade(self);
         self.gateway.node.set_forward_handler(Arc::new(move |request| {
-            let access = access.upgrade();
+            let services = services.upgrade();
             match Format::of(&request) {
                 Format::Etcd => Box::pin(async move {
-                    etcd::forwarding::answer(access.as_ref().map(|access| &access.etcd), request).await
+                    etcd::forwarding::answer(services.as_ref().map(|services| &services.etcd), request).await
                 }),
                 Format::Commands => {
-                    Box::pin(commands::answer(access.map(|access| access.gateway.clone()), request))
+                    Box::pin(commands::answer(services.map(|services| services.gateway.clone()), request))
                 }
                 Format::Passwords => Box::pin(async move {
-                    cache_sharing::answer(access.as_ref().map(|access| &access.gateway), &request)
+                    cache_sharing::answer(services.as_ref().map(|services| &services.gateway), &request)
                 }),
                 Format::Identity => Box::pin(async move {
-                    identity::leader::answer(access.as_ref().map(|access| &access.issuers), request).await
+                    identity::leader::answer(services.as_ref().map(|services| &services.issuers), request)
+                        .await
                 }),
                 Format::Operation | Format::Figures => control_plane(request),
             }
@@ -173,7 +170,7 @@ impl Access {
     }
 }
 
-impl Hooks for Access {
+impl Hooks for Services {
     fn execute<'a>(
         &'a self,
         authorized: AuthorizedCommand,

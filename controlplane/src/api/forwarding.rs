@@ -10,7 +10,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{Access, BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway, Relay};
+use vaylix_services::{BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway, Relay, Services};
 
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
@@ -91,10 +91,10 @@ impl Forwarding {
 }
 
 /// Has this node execute what its followers forward, also if it has no listener of the control plane.
-pub fn accept_forwarded(lifecycle: &Lifecycle, access: &Arc<Access>) {
+pub fn accept_forwarded(lifecycle: &Lifecycle, services: &Arc<Services>) {
     // The node keeps the handler, and must not be kept by it.
     let lifecycle = lifecycle.downgrade();
-    access.accept_forwarded(Arc::new(move |request| answer(lifecycle(), request)));
+    services.accept_forwarded(Arc::new(move |request| answer(lifecycle(), request)));
 }
 
 /// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
@@ -142,7 +142,7 @@ mod tests {
 
     /// A recorded message has this format, and is written as it was read.
     fn check<T: Serialize + DeserializeOwned>(name: &str, format: Format) {
-        let recorded = include_str!("../../../access/src/tests/forwarded.txt");
+        let recorded = include_str!("../../../services/src/tests/forwarded.txt");
         let digits = recorded.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap();
         let bytes = base16ct::lower::decode_vec(digits).unwrap();
         assert_eq!(Format::of(&bytes), format, "{name}");

@@ -15,7 +15,6 @@ use tonic::server::Grpc;
 use tonic::service::Routes;
 use tonic::{Request as GrpcRequest, Response as GrpcResponse, Status, Streaming};
 use tower::{Service, service_fn};
-use vaylix_access::BoxFuture;
 use vaylix_admin_proto::health::health_server::HealthServer;
 use vaylix_admin_proto::v1::{
     DownloadBackupRequest, SaveBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest,
@@ -23,6 +22,7 @@ use vaylix_admin_proto::v1::{
 };
 use vaylix_admin_proto::{DESCRIPTORS, EncodedMessages, Rpc};
 use vaylix_http::grpc::is_grpc;
+use vaylix_services::BoxFuture;
 
 use super::operation::{EncodedRequest, Operation, from_protobuf};
 use crate::auth::RequestAuth;

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use vaylix_access::peers::{NodeId, Unreachable};
-use vaylix_access::{Caller, Gateway, MemberStatus};
 use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::MissingMember;
 use vaylix_proto::Code;
+use vaylix_services::{Caller, Gateway, MemberStatus};
+use vaylix_services::{NodeId, Unreachable};
 
 use super::forwarding::{self, ForwardedRequest};
 use super::table;
@@ -54,8 +54,8 @@ pub(crate) async fn ask_all<Q: Unary>(
 ) -> Result<Answers<Q::Response>> {
     let gateway = caller.gateway();
     let login =
-        gateway.forwarded_login(caller.client())?.ok_or_else(vaylix_access::errors::login_required)?;
-    let report = auth.access()?.reports.node_report()?;
+        gateway.forwarded_login(caller.client())?.ok_or_else(vaylix_services::errors::login_required)?;
+    let report = auth.services()?.reports.node_report()?;
     let own = report.status.identity.node;
     let mut own_answer = None;
     let mut calls = JoinSet::new();

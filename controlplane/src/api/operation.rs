@@ -10,9 +10,9 @@ use http::Method;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use vaylix_access::{BoxFuture, Caller, Gateway, Relay, RequestClass};
 use vaylix_admin_proto::{Rpc, reason};
 use vaylix_proto::Code;
+use vaylix_services::{BoxFuture, Caller, Gateway, Relay, RequestClass};
 
 use super::json::{self, JsonRequest};
 use super::{forwarding, large};

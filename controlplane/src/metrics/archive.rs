@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vaylix_access::archive::{ArchiveReport, DrillOutcome, Phase};
+use vaylix_services::archive::{ArchiveReport, DrillOutcome, Phase};
 
 use super::Page;
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use vaylix_access::{PrefixUse, Totals, UsageReport, UserUse};
 use vaylix_proto::Text;
+use vaylix_services::{PrefixUse, Totals, UsageReport, UserUse};
 
 use super::{Page, label_value};
 

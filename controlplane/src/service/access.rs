@@ -1,8 +1,8 @@
 //! Users, roles and permissions.
 
-use vaylix_access::{LostKeys, Permission, RightView, Token, WhoAmI, Work};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Credential, Text};
+use vaylix_services::{LostKeys, Permission, RightView, Token, WhoAmI, Work};
 
 use crate::auth::{RequestAuth, header};
 use crate::cookie;
@@ -25,7 +25,7 @@ pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<Lo
 
 pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Result<GetSessionResponse> {
     let mut caller = auth.identify_for(Work::Login).await?;
-    let who = auth.access()?.users.whoami(&mut caller).await?;
+    let who = auth.services()?.users.whoami(&mut caller).await?;
     let token = auth.token();
     let in_cookie = token.filter(|_| auth.uses_cookie()).map(Credential::text);
     Ok(GetSessionResponse {
@@ -36,13 +36,13 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
         rights: who.rights.into_iter().map(right).collect(),
         csrf_token: in_cookie.map(cookie::csrf_token).unwrap_or_default(),
         expires_at_ms: token.and_then(|token| caller.gateway().token_ends_at_ms(token)).unwrap_or(0),
-        single_sign_on: caller.client().identity().is_some_and(vaylix_access::Identity::is_signed_on),
+        single_sign_on: caller.client().identity().is_some_and(vaylix_services::Identity::is_signed_on),
     })
 }
 
 pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> Result<RenewSessionResponse> {
     let mut caller = auth.identify_for(Work::Login).await?;
-    auth.access()?.users.whoami(&mut caller).await?;
+    auth.services()?.users.whoami(&mut caller).await?;
     let Some(token) = auth.token() else {
         return Err(ApiError::field("authorization", "the request has no token to renew"));
     };
@@ -68,7 +68,7 @@ pub(crate) async fn get_rights(auth: RequestAuth, request: GetRightsRequest) -> 
 
     let mut caller = auth.identify().await?;
     let found =
-        auth.access()?.users.rights(&mut caller, required("name", name)?, checked_permission, key).await?;
+        auth.services()?.users.rights(&mut caller, required("name", name)?, checked_permission, key).await?;
     Ok(GetRightsResponse {
         header: header(&caller),
         rights: found.rights.into_iter().map(right).collect(),
@@ -92,7 +92,7 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
             ));
         }
         Some(Credential::ApiToken { .. }) => {
-            if !auth.access()?.issuers.log_out(&caller).await? {
+            if !auth.services()?.issuers.log_out(&caller).await? {
                 return Err(ApiError::field(
                     "authorization",
                     "an API token cannot be logged out; revoke it instead",
@@ -107,14 +107,14 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
 
 pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoAmIResponse> {
     let mut caller = auth.identify_for(Work::Login).await?;
-    let WhoAmI { user, roles, permissions, .. } = auth.access()?.users.whoami(&mut caller).await?;
+    let WhoAmI { user, roles, permissions, .. } = auth.services()?.users.whoami(&mut caller).await?;
     Ok(WhoAmIResponse { header: header(&caller), user, roles, permissions })
 }
 
 pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> Result<ListUsersResponse> {
     let mut caller = auth.identify().await?;
     let (items, next_token) =
-        page(auth.access()?.users.list(&mut caller).await?, |user| &user.name, request.page);
+        page(auth.services()?.users.list(&mut caller).await?, |user| &user.name, request.page);
     let users = items.into_iter().map(|user| User {
         name: user.name,
         enabled: user.enabled,
@@ -141,7 +141,7 @@ pub(crate) async fn plan_revocation(
     };
     let mut caller = auth.identify().await?;
     let LostKeys { writable, forbidden, separable } =
-        auth.access()?.users.keys_lost_by(&mut caller, role, command).await?;
+        auth.services()?.users.keys_lost_by(&mut caller, role, command).await?;
     let keys = writable.iter().chain(&forbidden).take(PAGE_DEFAULT);
     let separable_max = if request.details { PAGE_DEFAULT } else { 0 };
     let separable = separable.iter().filter_map(|key| str::from_utf8(key).ok()).take(separable_max);
@@ -157,7 +157,7 @@ pub(crate) async fn plan_revocation(
 pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> Result<ListRolesResponse> {
     let mut caller = auth.identify().await?;
     let (items, next_token) =
-        page(auth.access()?.users.roles(&mut caller).await?, |role| &role.name, request.page);
+        page(auth.services()?.users.roles(&mut caller).await?, |role| &role.name, request.page);
     let roles = items.into_iter().map(|role| AccessRole {
         name: role.name,
         grants: role.grants.into_iter().map(|(permission, pattern)| Grant { permission, pattern }).collect(),
@@ -171,7 +171,7 @@ pub(crate) async fn create_user(auth: RequestAuth, request: CreateUserRequest) -
     let accepts_old = request.accept_old_certificates;
     match password(request.password, request.no_password)? {
         Some(password) if !accepts_old => drop(caller.run(Command::CreateUser { user, password }).await?),
-        password => auth.access()?.users.create(&mut caller, user, password, accepts_old).await?,
+        password => auth.services()?.users.create(&mut caller, user, password, accepts_old).await?,
     }
     Ok(CreateUserResponse { header: header(&caller) })
 }
@@ -184,7 +184,7 @@ pub(crate) async fn set_password(
     let user = required("name", request.name)?;
     match password(request.password, request.no_password)? {
         Some(password) => drop(caller.run(Command::AlterUserPassword { user, password }).await?),
-        None => auth.access()?.users.remove_password(&mut caller, user).await?,
+        None => auth.services()?.users.remove_password(&mut caller, user).await?,
     }
     Ok(SetPasswordResponse { header: header(&caller) })
 }

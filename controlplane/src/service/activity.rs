@@ -1,9 +1,9 @@
 //! Who causes the load on the members.
 
-use vaylix_access::convert::millis;
-use vaylix_access::{ActivityReport, Executor, MemberStatus, Totals, UserLimitView};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Text;
+use vaylix_services::convert::millis;
+use vaylix_services::{ActivityReport, Executor, MemberStatus, Totals, UserLimitView};
 
 use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
@@ -12,7 +12,7 @@ use crate::error::Result;
 pub(crate) async fn get(auth: RequestAuth, request: GetActivityRequest) -> Result<GetActivityResponse> {
     let mut caller = auth.identify().await?;
     let user = (!request.user.is_empty()).then(|| request.user.clone());
-    let report = auth.access()?.reports.activity_report(&mut caller, user, request.samples).await?;
+    let report = auth.services()?.reports.activity_report(&mut caller, user, request.samples).await?;
     let own = member_activity(caller.executor(), report);
     let own_id = own.node_id.clone();
     let mut members = vec![own];
@@ -63,8 +63,8 @@ fn user_totals(user: Text, totals: Totals, limits: &[UserLimitView]) -> UserTota
     }
 }
 
-fn busy_subject(row: vaylix_access::BusySubject) -> BusySubject {
-    use vaylix_access::SubjectKind as Kind;
+fn busy_subject(row: vaylix_services::BusySubject) -> BusySubject {
+    use vaylix_services::SubjectKind as Kind;
     let kind = match row.kind {
         Kind::Key => SubjectKind::Key,
         Kind::Range => SubjectKind::Range,
@@ -86,7 +86,7 @@ fn busy_subject(row: vaylix_access::BusySubject) -> BusySubject {
     }
 }
 
-fn busy_address(row: vaylix_access::BusyAddress) -> BusyAddress {
+fn busy_address(row: vaylix_services::BusyAddress) -> BusyAddress {
     BusyAddress {
         user: row.user.into(),
         address: row.address.to_string(),

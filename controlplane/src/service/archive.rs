@@ -1,8 +1,8 @@
 //! The continuous archive.
 
-use vaylix_access::archive::{self, ArchiveReport, Phase};
-use vaylix_access::{PlanRequest, PlanSource};
 use vaylix_admin_proto::v1::*;
+use vaylix_services::archive::{self, ArchiveReport, Phase};
+use vaylix_services::{PlanRequest, PlanSource};
 use vaylix_settings::timestamp::millis;
 
 use super::configuration;
@@ -12,7 +12,7 @@ use crate::request_timeout::while_progressing;
 
 pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetArchiveResponse> {
     let mut caller = auth.identify().await?;
-    let report = auth.access()?.archive.show(&mut caller).await?;
+    let report = auth.services()?.archive.show(&mut caller).await?;
     let header = header(&caller);
     let Some(ArchiveReport { location, schedule, status }) = report else {
         return Ok(GetArchiveResponse { header, state: ArchiveState::Off.into(), ..Default::default() });
@@ -58,15 +58,15 @@ fn drill(drill: archive::Drill) -> Drill {
 
 pub(crate) async fn flush(auth: RequestAuth, _: FlushArchiveRequest) -> Result<FlushArchiveResponse> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let flush = access.archive.flush(&mut caller);
-    let archived_index = while_progressing(|| access.archive.progress(), flush).await??;
+    let services = auth.services()?;
+    let flush = services.archive.flush(&mut caller);
+    let archived_index = while_progressing(|| services.archive.progress(), flush).await??;
     Ok(FlushArchiveResponse { header: header(&caller), archived_index })
 }
 
 pub(crate) async fn start_drill(auth: RequestAuth, _: StartDrillRequest) -> Result<StartDrillResponse> {
     let mut caller = auth.identify().await?;
-    let after_ms = auth.access()?.archive.start_drill(&mut caller).await?;
+    let after_ms = auth.services()?.archive.start_drill(&mut caller).await?;
     Ok(StartDrillResponse { header: header(&caller), after_ms })
 }
 
@@ -93,7 +93,7 @@ pub(crate) async fn restore_prefix(
     }
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let entries = auth.access()?.archive.read(&mut caller, prefix.clone(), time_ms).await?;
+    let entries = auth.services()?.archive.read(&mut caller, prefix.clone(), time_ms).await?;
     let request = PlanRequest {
         prefix,
         source: PlanSource::Archived { entries, prunes: prune },
@@ -104,9 +104,9 @@ pub(crate) async fn restore_prefix(
         expected: (!expected_plan.is_empty()).then_some(expected_plan),
     };
     let mut plan = if validate_only {
-        auth.access()?.configuration.plan(&mut caller, request).await?
+        auth.services()?.configuration.plan(&mut caller, request).await?
     } else {
-        auth.access()?.configuration.apply(&mut caller, request).await?
+        auth.services()?.configuration.apply(&mut caller, request).await?
     };
     let kept = std::mem::take(&mut plan.kept_secrets);
     let mut plan = configuration::describe(&mut caller, plan, false, keys_only).await?;

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use vaylix_access::Pattern;
-use vaylix_access::audit::{AuditEvent as LoggedEvent, Gap, Search, may_have_executed};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
+use vaylix_services::Pattern;
+use vaylix_services::audit::{AuditEvent as LoggedEvent, Gap, Search, may_have_executed};
 use vaylix_settings::unescape;
 
 use super::audit_routine::EventKind;
@@ -30,8 +30,8 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
         return read_backwards(auth, request).await;
     }
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let (cursor, newest) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
+    let services = auth.services()?;
+    let (cursor, newest) = services.maintenance.open_audit(&mut caller, request.after_sequence).await?;
     let cursor = cursor.with_search(search(request.filter.as_ref()));
     let mut cursor = if request.with_kept { cursor.with_kept() } else { cursor };
     let size = page_size(request.size);
@@ -40,7 +40,7 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
     let mut more = false;
     for _ in 0..AUDIT_READ_TURNS_MAX {
         let wanted = wanted(request.filter.clone());
-        let (moved, page) = access.maintenance.read_audit(cursor, size - events.len(), wanted).await?;
+        let (moved, page) = services.maintenance.read_audit(cursor, size - events.len(), wanted).await?;
         cursor = moved;
         events.extend(page.events);
         bytes += page.bytes;
@@ -64,8 +64,8 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
 /// The log can only be read forwards. So this reads a stretch before the position, and keeps its last events.
 async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let (cursor, newest) = access.maintenance.open_audit(&mut caller, 0).await?;
+    let services = auth.services()?;
+    let (cursor, newest) = services.maintenance.open_audit(&mut caller, 0).await?;
     let last = request.after_sequence.checked_sub(1).map_or(newest, |last| last.min(newest));
     let before_first = last.saturating_sub(AUDIT_STRETCH_EVENTS_MAX);
     let (filter, size) = (request.filter.unwrap_or_default(), page_size(request.size));
@@ -73,7 +73,7 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
     // The number and the time of the event after which the next page would begin; none if no earlier event can match.
     let mut next = None;
     while cursor.sequence() < last {
-        let (moved, page) = access.maintenance.read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
+        let (moved, page) = services.maintenance.read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
         cursor = moved;
         for event in page.events {
             // An event that reports a gap stands for the missing events too.
@@ -106,7 +106,7 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
 
 pub(crate) async fn verify(auth: RequestAuth, _: VerifyAuditRequest) -> Result<VerifyAuditResponse> {
     let mut caller = auth.identify().await?;
-    let chain = auth.access()?.maintenance.verify_audit(&mut caller).await?;
+    let chain = auth.services()?.maintenance.verify_audit(&mut caller).await?;
     Ok(VerifyAuditResponse {
         header: header(&caller),
         file_count: chain.files as u64,
@@ -129,8 +129,8 @@ pub(crate) async fn tail(
 ) -> Result<Messages<TailEventsResponse>> {
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let (cursor, sequence) = access.maintenance.open_audit(&mut caller, request.after_sequence).await?;
+    let services = auth.services()?;
+    let (cursor, sequence) = services.maintenance.open_audit(&mut caller, request.after_sequence).await?;
     if request.after_sequence > sequence {
         // The stream would leave out new events until the log has reached that number.
         return Err(ApiError::field("after_sequence", "the audit log of this node has no such event"));
@@ -153,7 +153,7 @@ pub(crate) async fn tail(
             let mut found = VecDeque::new();
             while cursor.sequence() < end {
                 let wanted = wanted(request.filter.clone());
-                let (next, page) = access.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
+                let (next, page) = services.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
                 cursor = next;
                 found.extend(page.events.into_iter().filter(|event| event.sequence <= end));
                 found.drain(..found.len().saturating_sub(count - unsent.len()));
@@ -170,7 +170,7 @@ pub(crate) async fn tail(
         let mut cursor = origin.moved_to(last_existing);
         loop {
             let wanted = wanted(request.filter.clone());
-            let (next, page) = access.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
+            let (next, page) = services.maintenance.read_audit(cursor, PAGE_MAX, wanted).await?;
             cursor = next;
             unsent.extend(page.events);
             for event in unsent.drain(..) {

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use prost::Message as _;
-use vaylix_access::MemberStatus;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
+use vaylix_services::MemberStatus;
 
 use crate::api::members::{Answers, ask_all};
 use crate::auth::{RequestAuth, header};
@@ -39,9 +39,9 @@ pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Resul
     let mut caller = auth.identify().await?;
     if caller.check_permission(OperationKind::ReadAudit).is_err() {
         // This node alone refuses and audits the request.
-        auth.access()?.maintenance.open_audit(&mut caller, 0).await?;
+        auth.services()?.maintenance.open_audit(&mut caller, 0).await?;
     }
-    let members = auth.access()?.reports.node_report()?.members;
+    let members = auth.services()?.reports.node_report()?.members;
     let is_member = |node: &String| members.iter().any(|member| member.node.to_string() == *node);
     if !positions.is_empty() && !positions.keys().any(is_member) {
         return Err(invalid_page_token());

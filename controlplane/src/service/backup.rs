@@ -6,12 +6,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
-use vaylix_access::{
+use vaylix_admin_proto::v1::*;
+use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
+use vaylix_services::{
     AccessChanges, BackupContent, BackupScope, CallError, Caller, Download, IfExists, NameChanges,
     PrefixPlan, RestoreMode, RestoreScope, SavedPart, Saving, Upload, locks,
 };
-use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
@@ -20,10 +20,10 @@ use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
     let mut caller = auth.identify().await?;
-    let backups = auth.access()?.backups.list(&mut caller).await?;
+    let backups = auth.services()?.backups.list(&mut caller).await?;
     let (items, next_token) = page(backups, |backup| &backup.path, request.page);
     let times = if request.details {
-        auth.access()?
+        auth.services()?
             .backups
             .times(&mut caller, items.iter().map(|backup| backup.path.clone()).collect())
             .await?
@@ -43,7 +43,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Resu
 pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> Result<CreateBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let backups = &auth.access()?.backups;
+    let backups = &auth.services()?.backups;
     let scope = scope(request.keys_only, request.with_users, backups.whole_scope(&mut caller)?)?;
     let summary = backups.create(&mut caller, path, scope, if_exists(request.replace)).await?;
     Ok(CreateBackupResponse {
@@ -58,7 +58,7 @@ pub(crate) async fn save(
     request: SaveBackupRequest,
 ) -> Result<impl Stream<Item = Result<SaveBackupResponse>>> {
     let mut caller = auth.identify().await?;
-    let backups = &auth.access()?.backups;
+    let backups = &auth.services()?.backups;
     let scope = scope(request.keys_only, request.with_users, backups.whole_scope(&mut caller)?)?;
     let Saving { operation, estimated_byte_len, parts } =
         backups.save(&mut caller, scope, request.stale).await?;
@@ -89,7 +89,7 @@ pub(crate) async fn confirm(
         return Err(ApiError::field("created_at_ms", "the backup's creation time is required"));
     }
     let mut caller = auth.identify().await?;
-    auth.access()?.backups.confirm(&mut caller, request.created_at_ms).await?;
+    auth.services()?.backups.confirm(&mut caller, request.created_at_ms).await?;
     Ok(ConfirmBackupResponse { header: header(&caller) })
 }
 
@@ -123,7 +123,7 @@ fn restore_scope(request: &RestoreBackupRequest) -> Result<RestoreScope> {
 pub(crate) async fn verify(auth: RequestAuth, request: VerifyBackupRequest) -> Result<VerifyBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let checked = auth.access()?.backups.verify(&mut caller, path).await?;
+    let checked = auth.services()?.backups.verify(&mut caller, path).await?;
     let backup = to_proto(&checked.summary, checked.live_count);
     Ok(VerifyBackupResponse { header: header(&caller), backup: Some(backup) })
 }
@@ -141,7 +141,7 @@ pub(crate) async fn restore(
     };
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let health = auth.access()?.reports.node_health();
+    let health = auth.services()?.reports.node_health();
     if validate_only && health.clustered && !health.is_leader {
         // A check that only reads the file would find nothing in the way.
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
@@ -149,7 +149,7 @@ pub(crate) async fn restore(
     }
     let leased_key_count = locks::count_lost_in_restore(caller.gateway()).await?;
     let restored =
-        auth.access()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
+        auth.services()?.backups.restore(&mut caller, path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
     let with_credentials = restored.changes.as_ref().map(|changes| changes.with_credentials);
     let AccessChanges {
@@ -229,7 +229,7 @@ fn of_follower(error: CallError) -> ApiError {
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteBackupRequest) -> Result<DeleteBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    auth.access()?.backups.delete(&mut caller, path).await?;
+    auth.services()?.backups.delete(&mut caller, path).await?;
     Ok(DeleteBackupResponse { header: header(&caller) })
 }
 
@@ -237,7 +237,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteBackupRequest) -> R
 pub(crate) async fn begin_download(auth: RequestAuth, name: String) -> Result<(Caller, Download)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let download = auth.access()?.backups.download(&mut caller, path).await?;
+    let download = auth.services()?.backups.download(&mut caller, path).await?;
     Ok((caller, download))
 }
 
@@ -262,7 +262,7 @@ pub(crate) async fn begin_upload(
 ) -> Result<(Caller, UploadRequest)> {
     let path = path(name)?;
     let mut caller = auth.identify().await?;
-    let upload = auth.access()?.backups.upload(&mut caller, path, if_exists(replaces)).await?;
+    let upload = auth.services()?.backups.upload(&mut caller, path, if_exists(replaces)).await?;
     Ok((caller, UploadRequest { upload, auth }))
 }
 
@@ -326,11 +326,11 @@ pub(crate) async fn upload(
 ) -> Result<UploadBackupResponse, Status> {
     let mut caller = auth.identify().await?;
     // Callers without the permission are refused at once: the message with the name might never come.
-    auth.access()?.backups.check_upload(&mut caller).await.map_err(ApiError::from)?;
+    auth.services()?.backups.check_upload(&mut caller).await.map_err(ApiError::from)?;
     let first =
         timeout(BODY_TIME_MAX, messages.next()).await.map_err(|_elapsed| ApiError::body_timed_out())?;
     let first = first.transpose()?.unwrap_or_default();
-    let access = auth.access()?;
+    let access = auth.services()?;
     let upload = access.backups.upload(&mut caller, path(first.name)?, if_exists(first.replace));
     let upload = upload.await.map_err(ApiError::from)?;
     let later = messages.map(|message| message.map(|message| message.chunk));

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use vaylix_access::convert::millis;
-use vaylix_access::{
+use vaylix_admin_proto::v1::{self, *};
+use vaylix_proto::Command;
+use vaylix_services::convert::millis;
+use vaylix_services::{
     Caller, FeatureLevel, LeaderReport, MemberRelease, MemberReport, MemberStatus, NodeReport,
     Role as NodeRole, cluster,
 };
-use vaylix_admin_proto::v1::{self, *};
-use vaylix_proto::Command;
 
 use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
@@ -21,7 +21,7 @@ use crate::stream_limits::StreamKind;
 
 pub(crate) async fn get_status(auth: RequestAuth, request: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
-    let overview = auth.access()?.reports.overview(&mut caller).await?;
+    let overview = auth.services()?.reports.overview(&mut caller).await?;
     let (mut status, report) = status_with_leader_report(&caller, &overview).await;
     if request.with_secret_counts {
         add_secret_counts(&mut status, &overview, &report);
@@ -62,14 +62,14 @@ fn recent_delays(auth: &RequestAuth, overview: &NodeReport) -> RecentDelays {
 pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
     let mut caller = auth.identify().await?;
     // Only users with the permission take a permit. For others the refusal is the end of the stream.
-    if let Err(refusal) = auth.access()?.reports.overview(&mut caller).await {
+    if let Err(refusal) = auth.services()?.reports.overview(&mut caller).await {
         return Ok(stream::spawn(1, |_| async { Err(refusal.into()) }));
     }
     auth.begin_stream(&caller, StreamKind::Monitor)?;
-    Ok(stream::poll(auth.lifecycle.changes(), (auth.access()?, caller), |(access, caller)| {
+    Ok(stream::poll(auth.lifecycle.changes(), (auth.services()?, caller), |(services, caller)| {
         Box::pin(async {
             caller.check_login()?;
-            let status = status(&access.reports.overview(caller).await?);
+            let status = status(&services.reports.overview(caller).await?);
             let key = essentials(status.clone());
             Ok((key, WatchStatusResponse { header: header(caller), status: Some(status) }))
         })
@@ -88,7 +88,7 @@ pub(crate) async fn list_members(
     request: ListMembersRequest,
 ) -> Result<ListMembersResponse> {
     let mut caller = auth.identify().await?;
-    let overview = auth.access()?.reports.overview(&mut caller).await?;
+    let overview = auth.services()?.reports.overview(&mut caller).await?;
     let (mut status, report) = status_with_leader_report(&caller, &overview).await;
     if request.with_stopping {
         add_stopping(&mut status, &overview, &report);
@@ -105,7 +105,7 @@ pub(crate) async fn list_members(
 pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> Result<AddMemberResponse> {
     let AddMemberRequest { name, address, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
+    let overview = auth.services()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     // An operator would approve a plan that cannot be executed.
     cluster::check_name(&name).map_err(|refusal| ApiError::from(refusal).with_field("name"))?;
@@ -130,7 +130,7 @@ pub(crate) async fn remove_member(
 ) -> Result<RemoveMemberResponse> {
     let RemoveMemberRequest { name, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
+    let overview = auth.services()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     let member = overview.members.iter().find(|member| member.name == name);
     if member.is_none() && !cluster::is_former_member(caller.gateway(), &name).await {
@@ -152,7 +152,7 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<TransferLeadershipResponse> {
     let TransferLeadershipRequest { to, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = auth.access()?.reports.overview_for_change(&mut caller).await?;
+    let overview = auth.services()?.reports.overview_for_change(&mut caller).await?;
     check_config_version(&overview, expected_config_version)?;
     if !to.is_empty() && !overview.members.iter().any(|member| member.name == to && member.voter) {
         return Err(ApiError::field("to", format!("there is no voter called {to}")));
@@ -178,7 +178,7 @@ pub(crate) async fn finalize_upgrade(
 }
 
 async fn upgrade_status(auth: &RequestAuth, caller: &mut Caller) -> Result<UpgradeStatus> {
-    let current = auth.access()?.reports.overview(caller).await?.status.feature_level;
+    let current = auth.services()?.reports.overview(caller).await?.status.feature_level;
     let members = cluster::releases(caller.gateway()).await;
     let next = FeatureLevel::LATEST.max(current);
     let obstacle = members.iter().find(|member| member.supported.is_none_or(|supported| supported < next));

@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
-use vaylix_access::{
+use vaylix_admin_proto::v1::shown_value::Content;
+use vaylix_admin_proto::v1::*;
+use vaylix_services::{
     At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, Shown, keys,
     text_len_max,
 };
-use vaylix_admin_proto::v1::shown_value::Content;
-use vaylix_admin_proto::v1::*;
 
 use super::keys::{Invalid, value_of};
 use super::secrets::Secrets;
@@ -30,9 +30,9 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     let _reserved = crate::room::reserve(&caller, expected_response_bytes(&request)).await;
     let request = plan_request(request)?;
     let mut plan = if validate_only {
-        auth.access()?.configuration.plan(&mut caller, request).await?
+        auth.services()?.configuration.plan(&mut caller, request).await?
     } else {
-        auth.access()?.configuration.apply(&mut caller, request).await?
+        auth.services()?.configuration.apply(&mut caller, request).await?
     };
     let kept = std::mem::take(&mut plan.kept_secrets);
     let mut response = describe(&mut caller, plan, reveal, keys_only).await?;
@@ -55,7 +55,7 @@ fn expected_response_bytes(request: &ApplyRequest) -> usize {
         return bytes_max;
     }
     let values_len = 2 * prost::Message::encoded_len(request);
-    bytes_max.min(values_len * vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE)
+    bytes_max.min(values_len * vaylix_services::keys::RESPONSE_BYTES_PER_VALUE_BYTE)
 }
 
 /// Lists as many secrets as fit, if the client knows that list. The warning counts the others.
@@ -234,7 +234,7 @@ pub(crate) async fn list_history(
         count_max: page_size(size) + 1,
     };
     let mut caller = auth.identify().await?;
-    let found = auth.access()?.configuration.history(&mut caller, choice).await?;
+    let found = auth.services()?.configuration.history(&mut caller, choice).await?;
 
     let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
     let (mut changes, mut next_token, mut bytes) = (Vec::new(), String::new(), 0);
@@ -298,7 +298,7 @@ pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Resu
     }
     let mut caller = auth.identify().await?;
     let forgotten =
-        keys::forget(&mut caller, &auth.access()?.backups, key_of(key, escaped)?, validate_only).await?;
+        keys::forget(&mut caller, &auth.services()?.backups, key_of(key, escaped)?, validate_only).await?;
     Ok(ForgetKeyResponse {
         header: header(&caller),
         done: !validate_only,

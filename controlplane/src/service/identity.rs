@@ -1,9 +1,9 @@
 //! Single sign-on, issuers, trust rules, and the limit on the lifetime of API tokens.
 
-use vaylix_access::identity::{
+use vaylix_admin_proto::v1::*;
+use vaylix_services::identity::{
     self, BegunLogin, Explanation, FetchStatus, IssuerSettings, KeySource, Redemption, SignedOn, Target,
 };
-use vaylix_admin_proto::v1::*;
 
 use super::access::required;
 use crate::auth::{RequestAuth, header};
@@ -16,14 +16,14 @@ pub(crate) async fn get_login_options(
     _: GetLoginOptionsRequest,
 ) -> Result<GetLoginOptionsResponse> {
     let caller = auth.without_login()?;
-    let issuer = auth.access()?.issuers.login_issuer()?.unwrap_or_default();
+    let issuer = auth.services()?.issuers.login_issuer()?.unwrap_or_default();
     Ok(GetLoginOptionsResponse { header: header(&caller), issuer })
 }
 
 pub(crate) async fn begin_login(auth: RequestAuth, request: BeginLoginRequest) -> Result<BeginLoginResponse> {
     let caller = auth.without_login()?;
     let BegunLogin { url, state, verifier } =
-        auth.access()?.issuers.begin_login(&caller, &request.redirect_uri)?;
+        auth.services()?.issuers.begin_login(&caller, &request.redirect_uri)?;
     Ok(BeginLoginResponse { header: header(&caller), url, state, verifier })
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn finish_login(
     }
     let caller = auth.without_login()?;
     let SignedOn { user, roles, token, expires_at_ms } =
-        auth.access()?.issuers.finish_login(&caller, Redemption { code, verifier, redirect_uri }).await?;
+        auth.services()?.issuers.finish_login(&caller, Redemption { code, verifier, redirect_uri }).await?;
     let response =
         FinishLoginResponse { header: header(&caller), user, roles, expires_at_ms, ..Default::default() };
     if !cookie {
@@ -49,7 +49,7 @@ pub(crate) async fn finish_login(
 
 pub(crate) async fn list_issuers(auth: RequestAuth, _: ListIssuersRequest) -> Result<ListIssuersResponse> {
     let mut caller = auth.identify().await?;
-    let issuers = auth.access()?.issuers.list(&mut caller).await?;
+    let issuers = auth.services()?.issuers.list(&mut caller).await?;
     let issuers = issuers.into_iter().map(|(name, stored, status)| issuer(name, stored, status)).collect();
     Ok(ListIssuersResponse { header: header(&caller), issuers })
 }
@@ -69,7 +69,7 @@ pub(crate) async fn set_issuer(auth: RequestAuth, request: SetIssuerRequest) -> 
     };
     let name = required("name", request.name)?;
     let mut caller = auth.identify().await?;
-    let (stored, status) = auth.access()?.issuers.set(&mut caller, name.clone(), settings).await?;
+    let (stored, status) = auth.services()?.issuers.set(&mut caller, name.clone(), settings).await?;
     Ok(SetIssuerResponse { header: header(&caller), issuer: Some(issuer(name.to_string(), stored, status)) })
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn delete_issuer(
     request: DeleteIssuerRequest,
 ) -> Result<DeleteIssuerResponse> {
     let mut caller = auth.identify().await?;
-    if !auth.access()?.issuers.delete(&mut caller, required("name", request.name)?).await? {
+    if !auth.services()?.issuers.delete(&mut caller, required("name", request.name)?).await? {
         return Err(ApiError::missing("name", "there is no such issuer"));
     }
     Ok(DeleteIssuerResponse { header: header(&caller) })
@@ -90,7 +90,7 @@ pub(crate) async fn list_rules(
 ) -> Result<ListTrustRulesResponse> {
     let mut caller = auth.identify().await?;
     let (items, next_token) =
-        page(auth.access()?.issuers.rules(&mut caller).await?, |(id, ..)| id, request.page);
+        page(auth.services()?.issuers.rules(&mut caller).await?, |(id, ..)| id, request.page);
     let rules = items.into_iter().map(|(id, stored, why_disabled)| TrustRule {
         disabled_reason: why_disabled.map(|reason| reason.to_string()).unwrap_or_default(),
         ..rule(id, stored)
@@ -111,7 +111,7 @@ pub(crate) async fn add_rule(
     };
     let conditions = conditions.into_iter().map(|ClaimCondition { claim, value }| (claim, value)).collect();
     let mut caller = auth.identify().await?;
-    let (id, stored) = auth.access()?.issuers.add_rule(&mut caller, issuer, conditions, target).await?;
+    let (id, stored) = auth.services()?.issuers.add_rule(&mut caller, issuer, conditions, target).await?;
     Ok(AddTrustRuleResponse { header: header(&caller), rule: Some(rule(id, stored)) })
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn remove_rule(
     request: RemoveTrustRuleRequest,
 ) -> Result<RemoveTrustRuleResponse> {
     let mut caller = auth.identify().await?;
-    let is_found = auth.access()?.issuers.remove_rule(&mut caller, required("id", request.id)?).await?;
+    let is_found = auth.services()?.issuers.remove_rule(&mut caller, required("id", request.id)?).await?;
     is_found.then(|| RemoveTrustRuleResponse { header: header(&caller) }).ok_or_else(no_such_rule)
 }
 
@@ -129,7 +129,7 @@ pub(crate) async fn reset_rule(
     request: ResetTrustRuleRequest,
 ) -> Result<ResetTrustRuleResponse> {
     let mut caller = auth.identify().await?;
-    let is_found = auth.access()?.issuers.reset_rule(&mut caller, required("id", request.id)?).await?;
+    let is_found = auth.services()?.issuers.reset_rule(&mut caller, required("id", request.id)?).await?;
     is_found.then(|| ResetTrustRuleResponse { header: header(&caller) }).ok_or_else(no_such_rule)
 }
 
@@ -138,7 +138,7 @@ pub(crate) async fn check_jwt(auth: RequestAuth, request: CheckJwtRequest) -> Re
     let user = Some(request.user).filter(|user| !user.is_empty());
     let mut caller = auth.identify().await?;
     let Explanation { user, roles, refusal, issuer, claims_json, rules } =
-        auth.access()?.issuers.explain(&mut caller, token, user).await?;
+        auth.services()?.issuers.explain(&mut caller, token, user).await?;
     let accepted = refusal.is_none();
     let (reason, explanation) = refusal.unwrap_or_default();
     let result = |(id, stored, mismatch): (_, _, Option<String>)| TrustRuleResult {
@@ -163,7 +163,7 @@ pub(crate) async fn get_token_limit(
     _: GetTokenLimitRequest,
 ) -> Result<GetTokenLimitResponse> {
     let mut caller = auth.identify().await?;
-    let ttl_ms = auth.access()?.issuers.token_limit(&mut caller).await?.unwrap_or(0);
+    let ttl_ms = auth.services()?.issuers.token_limit(&mut caller).await?.unwrap_or(0);
     Ok(GetTokenLimitResponse { header: header(&caller), ttl_ms })
 }
 
@@ -172,7 +172,7 @@ pub(crate) async fn set_token_limit(
     request: SetTokenLimitRequest,
 ) -> Result<SetTokenLimitResponse> {
     let mut caller = auth.identify().await?;
-    auth.access()?
+    auth.services()?
         .issuers
         .set_token_limit(&mut caller, (request.ttl_ms > 0).then_some(request.ttl_ms))
         .await?;

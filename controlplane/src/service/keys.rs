@@ -1,11 +1,11 @@
 //! Keys and values, by the commands of the data plane.
 
 use bytes::Bytes;
-use vaylix_access::etcd::Operand;
-use vaylix_access::{Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord, Work, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
+use vaylix_services::etcd::Operand;
+use vaylix_services::{Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord, Work, keys};
 
 use super::configuration::at_of;
 use super::secrets::Secrets;
@@ -329,7 +329,7 @@ async fn delete_binary(
     };
     let mut caller = auth.identify().await?;
     caller.set_message(message)?;
-    match auth.access()?.etcd.delete_binary_key(&mut caller, key, operand).await? {
+    match auth.services()?.etcd.delete_binary_key(&mut caller, key, operand).await? {
         Some(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
         Some(false) => Err(no_such_key()),
         None => Err(expected.conflict()),
@@ -371,7 +371,7 @@ pub(crate) async fn delete_matching(
     if validate_only {
         caller.dry_run(delete).await?;
         response.warning = auth
-            .access()?
+            .services()?
             .configuration
             .deletion_warning(&mut caller, pattern.clone(), binary_keys, keys_max)
             .await?
@@ -390,7 +390,7 @@ pub(crate) async fn delete_matching(
         };
     } else if binary_keys
         && let Some((count, more)) =
-            auth.access()?.etcd.delete_with_binary_keys(&mut caller, prefix.into(), keys_max).await?
+            auth.services()?.etcd.delete_with_binary_keys(&mut caller, prefix.into(), keys_max).await?
     {
         response.count = Some(count);
         response.more = more;

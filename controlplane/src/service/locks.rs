@@ -1,9 +1,9 @@
 //! Locks and leases: who holds them, who waits, and how an operator ends them.
 
 use prost::Message;
-use vaylix_access::{BrokenLock, LeaseView, LockView, ManagedPrefixes, Usage, locks};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Text;
+use vaylix_services::{BrokenLock, LeaseView, LockView, ManagedPrefixes, Usage, locks};
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};

@@ -1,8 +1,8 @@
 //! Maintenance of a node.
 
-use vaylix_access::{Finding, ScrubSummary, Verification};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Command, OperationKind};
+use vaylix_services::{Finding, ScrubSummary, Verification};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
@@ -15,7 +15,7 @@ pub(crate) async fn get_mode(
     _: GetMaintenanceModeRequest,
 ) -> Result<GetMaintenanceModeResponse> {
     let mut caller = auth.identify().await?;
-    let enabled = auth.access()?.reports.in_maintenance(&mut caller).await?;
+    let enabled = auth.services()?.reports.in_maintenance(&mut caller).await?;
     Ok(GetMaintenanceModeResponse { header: header(&caller), enabled })
 }
 
@@ -31,8 +31,8 @@ pub(crate) async fn set_mode(
 
 pub(crate) async fn take_snapshot(auth: RequestAuth, _: TakeSnapshotRequest) -> Result<TakeSnapshotResponse> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    while_progressing(|| access.backups.snapshot_progress(), caller.run(Command::Snapshot)).await??;
+    let services = auth.services()?;
+    while_progressing(|| services.backups.snapshot_progress(), caller.run(Command::Snapshot)).await??;
     Ok(TakeSnapshotResponse { header: header(&caller) })
 }
 
@@ -41,22 +41,22 @@ pub(crate) async fn rotate_storage_key(
     _: RotateStorageKeyRequest,
 ) -> Result<RotateStorageKeyResponse> {
     let mut caller = auth.identify().await?;
-    let access = auth.access()?;
-    let rotation = access.maintenance.rotate_storage_key(&mut caller);
-    let key_id = while_progressing(|| access.backups.snapshot_progress(), rotation).await??;
+    let services = auth.services()?;
+    let rotation = services.maintenance.rotate_storage_key(&mut caller);
+    let key_id = while_progressing(|| services.backups.snapshot_progress(), rotation).await??;
     Ok(RotateStorageKeyResponse { header: header(&caller), key_id })
 }
 
 pub(crate) async fn drain(auth: RequestAuth, request: DrainRequest) -> Result<DrainResponse> {
     let mut caller = auth.identify().await?;
     let draining = request.draining.ok_or_else(|| ApiError::field("draining", "a value is required"))?;
-    auth.access()?.maintenance.drain(&mut caller, draining).await?;
+    auth.services()?.maintenance.drain(&mut caller, draining).await?;
     Ok(DrainResponse { header: header(&caller), draining })
 }
 
 pub(crate) async fn list_settings(auth: RequestAuth, _: ListSettingsRequest) -> Result<ListSettingsResponse> {
     let mut caller = auth.identify().await?;
-    auth.access()?.maintenance.authorize_settings(&mut caller).await?;
+    auth.services()?.maintenance.authorize_settings(&mut caller).await?;
     let setting_to_proto = |setting: &ServerSetting| Setting {
         name: setting.name.clone(),
         value: setting.value.clone(),
@@ -85,7 +85,7 @@ pub(crate) async fn verify_storage(
 ) -> Result<Messages<VerifyStorageResponse>> {
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
-    let mut events = auth.access()?.maintenance.verify_storage(&mut caller).await?;
+    let mut events = auth.services()?.maintenance.verify_storage(&mut caller).await?;
     caller.begin_stream();
     Ok(stream::spawn(PROGRESS_BUFFER_MAX, |sender| async move {
         loop {

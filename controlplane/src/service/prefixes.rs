@@ -1,7 +1,7 @@
 //! Managed prefixes.
 
-use vaylix_access::{Bucketing, PrefixUpdate, PrefixView};
 use vaylix_admin_proto::v1::*;
+use vaylix_services::{Bucketing, PrefixUpdate, PrefixView};
 
 use super::usage::prefix_usage;
 use crate::auth::{RequestAuth, header};
@@ -11,7 +11,7 @@ const BUCKETINGS: [(&str, Bucketing); 2] = [("v2", Bucketing::V2), ("v3", Bucket
 
 pub(crate) async fn list(auth: RequestAuth, _: ListPrefixesRequest) -> Result<ListPrefixesResponse> {
     let mut caller = auth.identify().await?;
-    let (managed, quotas) = auth.access()?.configuration.prefixes(&mut caller).await?;
+    let (managed, quotas) = auth.services()?.configuration.prefixes(&mut caller).await?;
     Ok(ListPrefixesResponse {
         header: header(&caller),
         prefixes: managed.into_iter().map(managed_prefix).collect(),
@@ -39,7 +39,7 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
     };
     let mut caller = auth.identify().await?;
     let change = auth
-        .access()?
+        .services()?
         .configuration
         .change_prefix(&mut caller, request.prefix, Some(update), request.validate_only)
         .await?;
@@ -55,7 +55,8 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
 pub(crate) async fn delete(auth: RequestAuth, request: DeletePrefixRequest) -> Result<DeletePrefixResponse> {
     let DeletePrefixRequest { prefix, validate_only } = request;
     let mut caller = auth.identify().await?;
-    let change = auth.access()?.configuration.change_prefix(&mut caller, prefix, None, validate_only).await?;
+    let change =
+        auth.services()?.configuration.change_prefix(&mut caller, prefix, None, validate_only).await?;
     let view = change.view.ok_or_else(|| ApiError::missing("prefix", "this prefix is not managed"))?;
     Ok(DeletePrefixResponse {
         header: header(&caller),

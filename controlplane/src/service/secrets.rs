@@ -1,6 +1,6 @@
 //! Masks the values of secrets in a response, or has it audited that the client sees them.
 
-use vaylix_access::{Caller, ManagedPrefixes, Shown, keys};
+use vaylix_services::{Caller, ManagedPrefixes, Shown, keys};
 
 use crate::error::Result;
 

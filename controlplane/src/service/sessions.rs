@@ -3,9 +3,9 @@
 //!
 //! Each node numbers its own sessions. So the id of a session on another node ends with `@` and that node's name.
 
-use vaylix_access::{Caller, MemberStatus, SessionChoice};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
+use vaylix_services::{Caller, MemberStatus, SessionChoice};
 
 use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
@@ -38,7 +38,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListSessionsRequest) -> Res
 }
 
 async fn own_sessions(auth: &RequestAuth, caller: &mut Caller, suffix: &str) -> Result<Vec<Session>> {
-    let sessions = auth.access()?.users.sessions(caller).await?.into_iter().map(|session| Session {
+    let sessions = auth.services()?.users.sessions(caller).await?.into_iter().map(|session| Session {
         id: session.id + suffix,
         user: session.user.unwrap_or_default(),
         peer: session.peer.to_string(),
@@ -59,13 +59,13 @@ pub(crate) async fn end(auth: RequestAuth, request: EndSessionsRequest) -> Resul
     let id = id.trim_end_matches(&format!("@{}", caller.executor().node_name)).to_owned();
     if auth.is_forwarded() || local || user.is_empty() && !id.contains('@') {
         let choice = if user.is_empty() { SessionChoice::Id(id) } else { SessionChoice::User(user) };
-        let ended_count = auth.access()?.issuers.end_sessions(&mut caller, choice).await? as u64;
+        let ended_count = auth.services()?.issuers.end_sessions(&mut caller, choice).await? as u64;
         return Ok(EndSessionsResponse { header: header(&caller), ended_count, missing: Vec::new() });
     }
     let (id, node) = id.split_once('@').unzip();
     // This node refuses a user without the permission, even if only another node has the session.
     if node.is_some() {
-        auth.access()?.users.sessions(&mut caller).await?;
+        auth.services()?.users.sessions(&mut caller).await?;
     }
     let question = EndSessionsRequest { id: id.unwrap_or_default().to_owned(), user, local: true };
     let is_asked = |member: &MemberStatus| node.is_none_or(|node| node == member.name);

@@ -1,8 +1,8 @@
 //! API tokens, and applications that get one.
 
-use vaylix_access::{Access, Caller, MemberStatus, NewToken, TokenRequest, TokenView};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::api_token;
+use vaylix_services::{Caller, MemberStatus, NewToken, Services, TokenRequest, TokenView};
 
 use super::access::{required, required_grant};
 use crate::api::members::{Answers, ask_all};
@@ -13,15 +13,18 @@ use crate::pagination::page;
 pub(crate) async fn list(auth: RequestAuth, request: ListTokensRequest) -> Result<ListTokensResponse> {
     let user = Some(request.user.clone()).filter(|user| !user.is_empty()).map(Into::into);
     let mut caller = auth.identify().await?;
-    let (items, next_token) =
-        page(auth.access()?.users.tokens(&mut caller, user).await?, |token| &token.id, request.page.clone());
+    let (items, next_token) = page(
+        auth.services()?.users.tokens(&mut caller, user).await?,
+        |token| &token.id,
+        request.page.clone(),
+    );
     let tokens = items.into_iter().map(to_proto).collect();
     let mut list = ListTokensResponse { header: header(&caller), tokens, next_token, ..Default::default() };
     if request.without_last_use {
         list.tokens.iter_mut().for_each(|token| token.last_used_at_ms = 0);
         return Ok(list);
     }
-    list.uses_known_since_ms = vaylix_access::token_uses_known_since_ms(caller.gateway());
+    list.uses_known_since_ms = vaylix_services::token_uses_known_since_ms(caller.gateway());
     if !auth.is_forwarded() && !list.tokens.is_empty() {
         let own = caller.executor().node_id;
         let question = |member: &MemberStatus| (member.node.to_string() != own).then(|| request.clone());
@@ -53,8 +56,8 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateTokenRequest) -> Re
     let CreateTokenRequest { user, name, ttl_ms } = request;
     let wanted = TokenRequest { user: required("user", user)?, name, ttl_ms: (ttl_ms > 0).then_some(ttl_ms) };
     let mut caller = auth.identify().await?;
-    let new = auth.access()?.users.create_token(&mut caller, wanted).await?;
-    Ok(created(&*auth.access()?, &caller, new))
+    let new = auth.services()?.users.create_token(&mut caller, wanted).await?;
+    Ok(created(&*auth.services()?, &caller, new))
 }
 
 pub(crate) async fn revoke(auth: RequestAuth, request: RevokeTokenRequest) -> Result<RevokeTokenResponse> {
@@ -62,7 +65,7 @@ pub(crate) async fn revoke(auth: RequestAuth, request: RevokeTokenRequest) -> Re
         return Err(ApiError::field("id", "expected the 16 digits after vxt_, as shown in the token list"));
     }
     let mut caller = auth.identify().await?;
-    let revoked = auth.access()?.users.revoke_token(&mut caller, request.id).await?;
+    let revoked = auth.services()?.users.revoke_token(&mut caller, request.id).await?;
     let revoked = revoked.ok_or_else(|| ApiError::missing("id", "there is no such token"))?;
     Ok(RevokeTokenResponse { header: header(&caller), info: Some(to_proto(revoked)) })
 }
@@ -80,20 +83,20 @@ pub(crate) async fn create_application(
     let grants = grants.into_iter().map(Some).map(required_grant).collect::<Result<_>>()?;
     let mut caller = auth.identify().await?;
     let new = auth
-        .access()?
+        .services()?
         .users
         .create_application(&mut caller, wanted, grants, !no_token, accept_old_certificates)
         .await?;
     let Some(new) = new else {
         return Ok(CreateApplicationResponse { header: header(&caller), ..Default::default() });
     };
-    let CreateTokenResponse { header, token, info, data_plane } = created(&*auth.access()?, &caller, new);
+    let CreateTokenResponse { header, token, info, data_plane } = created(&*auth.services()?, &caller, new);
     Ok(CreateApplicationResponse { header, token, info, data_plane })
 }
 
-fn created(access: &Access, caller: &Caller, NewToken { view, text }: NewToken) -> CreateTokenResponse {
-    let (addresses, tls) = access.reports.data_plane();
-    let authority = access.reports.automatic_authority().as_deref().map(vaylix_settings::pem::to_url);
+fn created(services: &Services, caller: &Caller, NewToken { view, text }: NewToken) -> CreateTokenResponse {
+    let (addresses, tls) = services.reports.data_plane();
+    let authority = services.reports.automatic_authority().as_deref().map(vaylix_settings::pem::to_url);
     CreateTokenResponse {
         header: header(caller),
         token: text.expose().to_owned(),

@@ -1,12 +1,12 @@
 //! Transactions with conditions: the command TXN of the data plane, from a form that people can write by hand.
 
-use vaylix_access::Work;
-use vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
 use vaylix_admin_proto::v1::txn_condition::Operand as WantedOperand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Expiration, SetOptions};
 use vaylix_proto::{Command, Compare, Operand, Relation, Reply, Text};
+use vaylix_services::Work;
+use vaylix_services::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
 
 use super::keys::{Invalid, MILLIS_PER_SECOND, text_of, value_of};
 use crate::auth::{RequestAuth, header};

@@ -1,7 +1,7 @@
 //! Quotas, and what each team uses.
 
-use vaylix_access::{MemberStatus, PrefixUse, UsageReport, UserUse};
 use vaylix_admin_proto::v1::*;
+use vaylix_services::{MemberStatus, PrefixUse, UsageReport, UserUse};
 
 use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
@@ -13,7 +13,7 @@ pub(crate) async fn set_quota(auth: RequestAuth, request: SetQuotaRequest) -> Re
         .ok_or_else(|| ApiError::field("quota_bytes", "a value is required; 0 removes the quota"))?;
     let mut caller = auth.identify().await?;
     let change = auth
-        .access()?
+        .services()?
         .configuration
         .set_quota(&mut caller, prefix, (bytes > 0).then_some(bytes), validate_only)
         .await?;
@@ -28,7 +28,7 @@ pub(crate) async fn set_quota(auth: RequestAuth, request: SetQuotaRequest) -> Re
 pub(crate) async fn get(auth: RequestAuth, request: GetTeamUsageRequest) -> Result<GetTeamUsageResponse> {
     let mut caller = auth.identify().await?;
     let prefix = (!request.prefix.is_empty()).then(|| request.prefix.clone());
-    let mut report = auth.access()?.reports.usage_report(&mut caller, prefix).await?;
+    let mut report = auth.services()?.reports.usage_report(&mut caller, prefix).await?;
     let mut missing = Vec::new();
     if !auth.is_forwarded() {
         let own = caller.executor().node_id;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use vaylix_access::{LimitChange, MemberStatus};
 use vaylix_admin_proto::v1::*;
+use vaylix_services::{LimitChange, MemberStatus};
 
 use crate::api::members::ask_all;
 use crate::auth::{RequestAuth, header};
@@ -20,7 +20,7 @@ pub(crate) async fn limit(auth: RequestAuth, request: LimitUserRequest) -> Resul
     let user = request.name.as_str().into();
     let change = LimitChange { user, per_second, duration, is_user_checked: auth.is_forwarded() };
     // This node goes first, so that no other member applies a request that this one refuses.
-    auth.access()?.users.limit(&mut caller, change).await?;
+    auth.services()?.users.limit(&mut caller, change).await?;
 
     let own = caller.executor();
     let mut node_names = vec![own.node_name];

@@ -2,13 +2,13 @@
 
 use tokio::time::sleep;
 use tokio_stream::{Stream, StreamExt as _};
-use vaylix_access::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
-use vaylix_access::{Caller, ManagedPrefixes, Watches, Work, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_fairness::HeldRoom;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
 use vaylix_rules::passwords::is_suspected;
+use vaylix_services::keys::RESPONSE_BYTES_PER_VALUE_BYTE;
+use vaylix_services::{Caller, ManagedPrefixes, Watches, Work, keys};
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};

@@ -18,7 +18,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use vaylix_access::peers::{LocalNode, NodeId, NodeIdentity, RpcHandler};
+use vaylix_gateway::peers::{LocalNode, NodeId, NodeIdentity, RpcHandler};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::{Channel, ClusterSecret};

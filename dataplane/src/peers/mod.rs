@@ -14,7 +14,7 @@
 //! | 0x48 | log entries |
 //! | 0x49 | chunks of snapshots |
 //!
-//! The bodies are those of [`vaylix_access::peers`]. A message is split into chunks that each fit in a frame
+//! The bodies are those of [`vaylix_gateway::peers`]. A message is split into chunks that each fit in a frame
 //! (`chunking`), so it may be larger than one. There is one connection for each [channel](Channel), so that large
 //! messages never delay a heartbeat or a vote.
 
@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
-use vaylix_access::peers::PeerCall;
+use vaylix_gateway::peers::PeerCall;
 use vaylix_proto::opcode::Opcode;
 
 pub(crate) use rejection_log::RejectionLog;
@@ -45,7 +45,7 @@ pub const PEER_NAME: &str = "vaylix-peer";
 
 /// Largest message, in bytes: the largest log entry, the other entries that are read from the log with it, and their
 /// metadata.
-pub(crate) const MESSAGE_BYTES_MAX: usize = vaylix_access::peers::ENTRY_BYTES_MAX + (16 << 20);
+pub(crate) const MESSAGE_BYTES_MAX: usize = vaylix_gateway::peers::ENTRY_BYTES_MAX + (16 << 20);
 
 /// Requests of one connection that are answered at the same time.
 const CALLS_MAX: usize = 64;

@@ -17,8 +17,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::Error::InvalidCertificate;
-use vaylix_access::BoxFuture;
-use vaylix_access::peers::{
+use vaylix_gateway::BoxFuture;
+use vaylix_gateway::peers::{
     CONNECT_PAUSE_MAX, Connections, LocalNode, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
     PeerTransport, RpcHandler, Unreachable,
 };

@@ -31,11 +31,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Sleep, timeout};
 use tracing::Span;
 use tracing::field::Empty;
-use vaylix_access::{
+use vaylix_fairness::{HeldRoom, Need};
+use vaylix_gateway::{
     AuditedResponse, AuthorizedRequest, BoxFuture, ForwardedRequests, Gateway, Login, MemoryLevel, Metric,
     PREFETCH_KEYS_MAX, RequestContext, Watches, claim_of, errors,
 };
-use vaylix_fairness::{HeldRoom, Need};
 use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
@@ -557,7 +557,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Action::Login(login) => self.login(login).await,
             Action::Commit(context) => self.commit(context, request).await?,
             action @ (Action::AfterWrites(_) | Action::AfterCatchUp(_) | Action::Forward(_)) => {
-                action.refuse(vaylix_access::errors::contended())
+                action.refuse(vaylix_gateway::errors::contended())
             }
         }))
     }

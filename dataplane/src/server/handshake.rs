@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use vaylix_access::Gateway;
+use vaylix_gateway::Gateway;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::hello::{

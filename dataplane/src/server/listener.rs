@@ -16,8 +16,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
-use vaylix_access::{BoxFuture, Gateway, network};
-use vaylix_fairness::{Turns, User};
+use vaylix_fairness::{Turns, User, network};
+use vaylix_gateway::{BoxFuture, Gateway};
 use vaylix_proto::Code;
 
 use crate::peers::RejectionLog;

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use vaylix_access::{Arrival, Gateway};
+use vaylix_gateway::{Arrival, Gateway};
 
 use super::limits::{READ_AHEAD_BYTES_MAX, READ_AHEAD_PARTS_MAX, READ_BYTES_MIN};
 use crate::input::reserve_for_read;

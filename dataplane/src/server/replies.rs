@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
-use vaylix_access::{AuditedResponse, Pending, Pipeline, errors};
 use vaylix_fairness::{HeldRoom, Need, ResponseRoom, current};
+use vaylix_gateway::{AuditedResponse, Pending, Pipeline, errors};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder, HEADER_LEN};
 use vaylix_proto::response::encode_reply_at;

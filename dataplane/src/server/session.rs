@@ -10,7 +10,7 @@
 //! 5. opcodes for nodes (`SRV-016`, `SRV-007` before login),
 //! 6. the payload's form (`TRN-007`, `TRN-008`, `TRN-012`),
 //! 7. the temporary limit of the user (`SRV-012`),
-//! 8. the checks of the access layer, see [`vaylix_access`].
+//! 8. the checks of the gateway, see [`vaylix_gateway`].
 //!
 //! Requests rejected by 1 to 3 do not count as requests handled.
 //!
@@ -27,9 +27,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use vaylix_access::{
-    Admission, AuditedResponse, AuthorizedRequest, Bucket, ClientContext, DeferredCommand, Gateway, Login,
-    Metric, Queued, RequestContext, SessionState, Work, errors,
+use vaylix_fairness::Bucket;
+use vaylix_gateway::{
+    Admission, AuditedResponse, AuthorizedRequest, ClientContext, DeferredCommand, Gateway, Login, Metric,
+    Queued, RequestContext, SessionState, Work, errors,
 };
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
@@ -115,7 +116,7 @@ impl Session {
         let gateway = server.gateway.clone();
         let transaction_room = server.rooms.transactions.clone();
         let bucket = Bucket::new(gateway.limits().request_rate, now);
-        let client = gateway.session(vaylix_access::Listener::DataPlane.connection(connection_id, peer));
+        let client = gateway.session(vaylix_gateway::Listener::DataPlane.connection(connection_id, peer));
         Self {
             client,
             transaction: None,
@@ -296,7 +297,7 @@ impl Session {
         Ok(context)
     }
 
-    /// Has the access layer authorize the command of a request.
+    /// Asks the gateway to authorize the command of a request.
     pub(crate) fn admit(
         &mut self,
         deferred: DeferredCommand,

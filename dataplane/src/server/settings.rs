@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use vaylix_access::peers::RpcHandler;
+use vaylix_gateway::peers::RpcHandler;
 use vaylix_proto::frame::FRAME_LEN_MAX;
 
 use crate::peers::ClusterSecret;
 use vaylix_tls::SharedTlsConfig;
 
-/// How the listener treats its connections. The limits of requests belong to the access layer.
+/// How the listener treats its connections. The limits of requests belong to the gateway.
 #[derive(Clone)]
 pub struct Settings {
     /// Sessions served at once, counted from the completed hello.

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use vaylix_access::{self as access, Identity, Queued, errors};
+use vaylix_gateway::{Identity, Queued, errors};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::limits::TRANSACTION_BYTES_MAX;
@@ -54,8 +54,8 @@ impl<C> Transaction<C> {
     }
 
     /// The state of the transaction, for authorization.
-    pub(crate) fn state(&self, now: Instant) -> access::Transaction {
-        access::Transaction::Open {
+    pub(crate) fn state(&self, now: Instant) -> vaylix_gateway::Transaction {
+        vaylix_gateway::Transaction::Open {
             queued: self.accepted,
             age: now.saturating_duration_since(self.opened_at),
         }
@@ -127,7 +127,7 @@ mod tests {
     use vaylix_proto::{Code, ErrorReply};
 
     fn queued<C>(transaction: &Transaction<C>, now: Instant) -> (usize, Duration) {
-        let vaylix_access::Transaction::Open { queued, age } = transaction.state(now) else {
+        let vaylix_gateway::Transaction::Open { queued, age } = transaction.state(now) else {
             panic!("an open transaction is open")
         };
         (queued, age)

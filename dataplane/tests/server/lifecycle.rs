@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use vaylix_access::Metric;
 use vaylix_client::protocol::Connection;
 use vaylix_dataplane::server::{Settings, ShutdownSummary};
 use vaylix_proto::request::Metadata;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply, SetOptions};
+use vaylix_services::Metric;
 
 use crate::support::{
     Client, Options, PASSWORD, Server, client_config, command, hello_frame, id, patient, plain_hello,

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::fmt::MakeWriter;
-use vaylix_access::Metric;
 use vaylix_dataplane::server::Settings;
 use vaylix_proto::Reply;
 use vaylix_proto::hello::ClientHello;
+use vaylix_services::Metric;
 
 use crate::support::{Client, Options, Server, patient, plain_hello, value};
 

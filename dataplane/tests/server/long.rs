@@ -4,9 +4,9 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use vaylix_access::Metric;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply};
+use vaylix_services::Metric;
 
 use crate::support::{Client, Server, command, soon, value};
 

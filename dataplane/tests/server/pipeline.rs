@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use vaylix_access::Metric;
 use vaylix_proto::request::Metadata;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply, SetOptions};
+use vaylix_services::Metric;
 
 use crate::support::{
     Client, Options, PASSWORD, Server, code, command, frame, hello_frame, id, plain_hello, quoted,

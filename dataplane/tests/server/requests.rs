@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use vaylix_access::{Limits, Metric, Rate};
 use vaylix_dataplane::server::Settings;
 use vaylix_proto::hello::ClientHello;
 use vaylix_proto::request::Metadata;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply, SetOptions};
+use vaylix_services::{Limits, Metric, Rate};
 
 use crate::support::{
     Client, Options, PASSWORD, Server, code, command, frame, hello_frame, id, patient, plain_hello, quoted,

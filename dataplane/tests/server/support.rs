@@ -10,7 +10,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use vaylix_access::{Access, Administrator, Authentication, Gateway, Limits, Metric, Rate, ServerInfo};
 use vaylix_client::protocol as client;
 use vaylix_consensus::{Config, Node};
 use vaylix_dataplane::server::{Listener, Settings, ShutdownSummary};
@@ -20,6 +19,7 @@ use vaylix_proto::request::{Metadata, Request, RequestId};
 use vaylix_proto::response::Response;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_services::{Administrator, Authentication, Gateway, Limits, Metric, Rate, ServerInfo, Services};
 
 pub(crate) const PASSWORD: &str = "correct horse 1";
 
@@ -50,7 +50,7 @@ pub(crate) fn patient() -> Settings {
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    pub(crate) access: Arc<Access>,
+    pub(crate) services: Arc<Services>,
     pub(crate) gateway: Gateway,
     pub(crate) node: Node,
     stop: Option<oneshot::Sender<()>>,
@@ -88,17 +88,17 @@ impl Server {
             ServerInfo { frame_len_max: FRAME_LEN_MAX as usize, ..ServerInfo::example(dir.path()) };
         let backups =
             vaylix_engine::BackupDir::open_or_create(&server_info.backup_dir, node.data_dir()).unwrap();
-        let settings = vaylix_access::Settings {
+        let settings = vaylix_services::Settings {
             authentication,
-            lockout: vaylix_access::Lockout::default(),
+            lockout: vaylix_services::Lockout::default(),
             limits: options.limits,
             backups,
-            audit: vaylix_access::audit::Settings::new(dir.path().join("audit.log")),
+            audit: vaylix_services::audit::Settings::new(dir.path().join("audit.log")),
             report: server_info,
             memory_limit_bytes: Some(options.memory_limit_bytes),
         };
-        let access = Access::open(node.clone(), settings).await.unwrap();
-        let gateway = access.gateway.clone();
+        let services = Services::open(node.clone(), settings).await.unwrap();
+        let gateway = services.gateway.clone();
         let any = "127.0.0.1:0".parse().unwrap();
         let listener = Listener::bind(any, gateway.clone(), options.settings).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -107,7 +107,7 @@ impl Server {
             // A dropped server stops, too.
             let _ = stopped.await;
         }));
-        Self { address, access, gateway, node, stop: Some(stop), serving: Some(serving), dir: Some(dir) }
+        Self { address, services, gateway, node, stop: Some(stop), serving: Some(serving), dir: Some(dir) }
     }
 
     /// Asks the server to stop, without waiting.

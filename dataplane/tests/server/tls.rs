@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
-use vaylix_access::Metric;
 use vaylix_client::protocol::{Config, Connection, Credentials, TlsOptions};
 use vaylix_dataplane::server::Settings;
 use vaylix_proto::{Command, Reply};
+use vaylix_services::Metric;
 use vaylix_tls::{CertReloader, Source};
 
 use crate::support::{

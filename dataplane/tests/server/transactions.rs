@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use vaylix_access::{Caller, Limits, Metric, Rate, SessionChoice};
 use vaylix_client::protocol::{Connection, Transaction};
 use vaylix_proto::request::Metadata;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply};
+use vaylix_services::{Caller, Limits, Metric, Rate, SessionChoice};
 
 use crate::support::{
     Client, Options, PASSWORD, Server, client_config, code, command, frame, id, quoted, request_frame, value,
@@ -245,11 +245,11 @@ async fn end_sessions_of_root(server: &Server) {
     let gateway = &server.gateway;
     let certificate =
         vaylix_tls::CertifiedUser { name: "root", fingerprint: "a fingerprint", not_before_ms: 0 };
-    let connection = vaylix_access::Listener::ControlPlane.connection(0, server.address);
+    let connection = vaylix_services::Listener::ControlPlane.connection(0, server.address);
     let admin = gateway.client_from_certificate(connection, id(1), certificate, false).await.unwrap();
     let mut caller = Caller::new(gateway.clone(), admin, id(2));
     assert!(matches!(
-        server.access.users.end_sessions(&mut caller, SessionChoice::User("root".to_owned())).await,
+        server.services.users.end_sessions(&mut caller, SessionChoice::User("root".to_owned())).await,
         Ok(1..)
     ));
 }

@@ -1,6 +1,6 @@
 //! The audit log: requests and server events, in a hash chain that reveals changes.
 //!
-//! This crate queues, writes, reads and verifies events. `vaylix-access` decides which requests have one.
+//! This crate queues, writes, reads and verifies events. `vaylix-gateway` decides which requests have one.
 //!
 //! # Format
 //! One JSON object per line, UTF-8, ended by a line feed. Fields in the order they are written:

@@ -11,7 +11,7 @@
 //!
 //! [`vaylix_proto::table`] lists the permissions of each command and operation.
 //!
-//! `vaylix-access` verifies passwords and signatures, and supplies the clocks. It also makes the checks that depend
+//! `vaylix-gateway` verifies passwords and signatures, and supplies the clocks. It also makes the checks that depend
 //! on what a request finds, such as the owner of a lease, the keys of a plan, or the roles of a changed user. Those
 //! checks ask the same [`Rights`].
 

@@ -1,4 +1,4 @@
-//! The part of the access rules that logins through issuers depend on. `vaylix-access` verifies the tokens.
+//! The part of the access rules that logins through issuers depend on. `vaylix-services` verifies the tokens.
 
 use std::collections::BTreeSet;
 

@@ -82,10 +82,11 @@ pub struct BusyAddress {
 }
 
 /// Who looks at the samples.
-pub(crate) struct Viewer<'a> {
-    pub(crate) rights: &'a Rights,
+pub struct Viewer<'a> {
+    /// What the viewer may do.
+    pub rights: &'a Rights,
     /// The prefixes that the viewer may know of, without reading their keys.
-    pub(crate) prefixes: BTreeSet<&'a str>,
+    pub prefixes: BTreeSet<&'a str>,
 }
 
 /// A subject as a viewer sees it.
@@ -173,7 +174,7 @@ impl Load {
 }
 
 /// The busiest subjects in samples that cover `time`, the busiest first.
-pub(crate) fn subjects(samples: &[Sample], time: Duration, viewer: &Viewer<'_>) -> Vec<BusySubject> {
+pub fn subjects(samples: &[Sample], time: Duration, viewer: &Viewer<'_>) -> Vec<BusySubject> {
     let mut shown = HashMap::new();
     let mut groups = BTreeMap::<_, BTreeMap<Shown, Load>>::new();
     for sample in samples {
@@ -254,7 +255,7 @@ impl Folders {
 }
 
 /// The busiest addresses in samples that cover `time`, the busiest first.
-pub(crate) fn addresses(samples: &[Sample], time: Duration) -> Vec<BusyAddress> {
+pub fn addresses(samples: &[Sample], time: Duration) -> Vec<BusyAddress> {
     let mut counts = BTreeMap::<_, u64>::new();
     for sample in samples.iter().filter(|sample| sample.kind == SampleKind::Request) {
         *counts.entry((&sample.user, sample.address)).or_default() += sample.weight;

@@ -5,9 +5,9 @@
 //! - Samples stay in memory for [`WINDOW`]. They have the [start of a key](subject), and never a value. They leave
 //!   this module only [grouped](busiest), and only a report that checks the viewer's permissions may show them.
 
-pub(crate) mod busiest;
+pub mod busiest;
 mod sampler;
-pub(crate) mod subject;
+pub mod subject;
 #[cfg(test)]
 mod tests;
 pub(crate) mod totals;
@@ -24,10 +24,10 @@ use vaylix_proto::Text;
 
 use self::subject::Subject;
 use self::totals::UserTotals;
-use crate::core::{Gateway, Identity};
+use crate::{Gateway, Identity};
 
 /// The users whose totals are kept. Users with an open connection are kept beyond this number.
-pub(crate) const USERS_MAX: usize = 2048;
+pub const USERS_MAX: usize = 2048;
 
 /// How many users are removed at once, so that a new user seldom has to wait for a pass over all.
 const EVICTED_AT_ONCE: usize = USERS_MAX / 8;
@@ -46,7 +46,7 @@ pub(crate) const LARGE_BYTES: usize = 64 * 1024;
 const WATCH_CHANGE: &str = "WATCH_CHANGE";
 
 /// The totals and samples of one node.
-pub(crate) struct Activity {
+pub struct Activity {
     started: Instant,
     /// All clients without a login. It is never removed.
     anonymous: Arc<UserTotals>,
@@ -63,7 +63,7 @@ struct Users {
 
 /// One request, or one message to a watch, that stands for several.
 #[derive(Clone, Debug)]
-pub(crate) struct Sample {
+pub struct Sample {
     pub(crate) user: Text,
     pub(crate) address: IpAddr,
     pub(crate) operation: Text,
@@ -95,7 +95,7 @@ impl Default for Activity {
 }
 
 impl Activity {
-    pub(crate) fn uptime(&self) -> Duration {
+    pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
@@ -108,7 +108,7 @@ impl Activity {
     }
 
     /// The totals of an existing user. They are not removed while the caller holds them.
-    pub(crate) fn totals_of(&self, name: &str) -> Arc<UserTotals> {
+    pub fn totals_of(&self, name: &str) -> Arc<UserTotals> {
         if let Some(totals) = self.users.read().by_name.get(name) {
             return Arc::clone(totals);
         }
@@ -121,7 +121,7 @@ impl Activity {
     }
 
     /// The totals of all users, in no order.
-    pub(crate) fn users(&self) -> Vec<Arc<UserTotals>> {
+    pub fn users(&self) -> Vec<Arc<UserTotals>> {
         self.users.read().by_name.values().cloned().collect()
     }
 
@@ -154,7 +154,7 @@ impl Activity {
     }
 
     /// The recent samples of one user or of all, and the time that they cover.
-    pub(crate) fn samples(&self, user: Option<&str>) -> (Vec<Sample>, Duration) {
+    pub fn samples(&self, user: Option<&str>) -> (Vec<Sample>, Duration) {
         self.drop_old_samples();
         let samples = self.samples.lock();
         let covered = match samples.front() {

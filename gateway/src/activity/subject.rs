@@ -3,7 +3,7 @@
 use vaylix_policy::Rights;
 use vaylix_proto::{Command, Permission, api_token};
 
-use crate::core::Keys;
+use crate::Keys;
 
 /// The bytes of a key or pattern that a sample keeps.
 const KEPT_BYTES_MAX: usize = 128;
@@ -13,7 +13,8 @@ const SEARCHED_BYTES_MAX: usize = 16 * 1024;
 
 /// The keys of a request. It holds at most [`KEPT_BYTES_MAX`] bytes of them, and no secret of a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Subject {
+#[expect(missing_docs, reason = "each variant names what it holds")]
+pub enum Subject {
     #[default]
     None,
     Key(Vec<u8>),
@@ -30,7 +31,8 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    pub(crate) fn of(keys: Option<Keys<'_>>) -> Self {
+    /// The subject of a request with these keys.
+    pub fn of(keys: Option<Keys<'_>>) -> Self {
         match keys {
             None => Self::None,
             Some(Keys::One(key)) => Self::of_key(key),
@@ -41,7 +43,8 @@ impl Subject {
         }
     }
 
-    pub(crate) fn of_flag_set(name: &str, prefix: &str) -> Self {
+    /// The subject of a request for the flag set under `prefix`.
+    pub fn of_flag_set(name: &str, prefix: &str) -> Self {
         Self::FlagSet { name: name.to_owned(), prefix: kept(prefix.as_bytes()).into() }
     }
 

@@ -8,8 +8,8 @@ use vaylix_proto::{Permission, api_token};
 
 use super::busiest::{self, SubjectKind, Viewer};
 use super::*;
-use crate::core::Keys;
-use crate::core::latency::RequestClass;
+use crate::Keys;
+use crate::latency::RequestClass;
 
 fn sample(keys: Keys<'_>, kind: SampleKind, weight: u64) -> Sample {
     Sample {

@@ -9,8 +9,8 @@ use vaylix_policy::ANONYMOUS;
 use vaylix_proto::Text;
 
 use super::sampler::Sampler;
-use crate::core::convert::now_ms;
-use crate::core::latency::RequestClass;
+use crate::convert::now_ms;
+use crate::latency::RequestClass;
 
 /// The counters of one user, which all listeners share. Every operation is relaxed: counts order nothing.
 #[derive(Debug)]
@@ -161,7 +161,8 @@ impl UserTotals {
         }
     }
 
-    pub(crate) fn active_at_s(&self) -> u64 {
+    /// The uptime, in seconds, at which the user was last active.
+    pub fn active_at_s(&self) -> u64 {
         self.active_at_s.load(Relaxed)
     }
 }

@@ -4,23 +4,23 @@ use vaylix_engine::key::Key;
 use vaylix_proto::{Command, Dump, Text};
 
 use super::named_keys::{NamedKeys, detail_of_ranges};
-use crate::core::Effects;
-use crate::core::write::effects::Effect;
+use crate::Effects;
+use crate::write::effects::Effect;
 
 /// The most ranges that the event of a transaction names. The detail `ranges` counts all of them.
 const NAMED_RANGES_MAX: usize = 16;
 
 /// An event to be written when the outcome is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct AuditDetails {
+pub struct AuditDetails {
     pub(crate) event_type: &'static str,
     /// Names and values. Never a password, a value or a document.
-    pub(crate) details: Vec<(&'static str, Text)>,
+    pub details: Vec<(&'static str, Text)>,
     /// Further details, which may take several events.
     pub(crate) named: NamedKeys,
     /// Whether the request also runs while the log cannot be written. Its event then waits in the queue, or is
     /// only counted if the queue is full.
-    pub(crate) is_deferrable: bool,
+    pub is_deferrable: bool,
 }
 
 impl AuditDetails {
@@ -74,7 +74,7 @@ impl AuditDetails {
 
     /// The audit details of a write that deletes all keys, a pattern or a range. Such a write is always
     /// audited.
-    pub(crate) fn of_effects(effects: &Effects<'_>) -> Option<Self> {
+    pub fn of_effects(effects: &Effects<'_>) -> Option<Self> {
         let mut ranges = Vec::new();
         for effect in effects.iter() {
             match effect {
@@ -114,13 +114,14 @@ impl AuditDetails {
         self.details.iter().any(|(name, _)| *name == "repeated")
     }
 
-    pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
+    /// The type and details of an event, for an operation that is no command.
+    pub fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
         let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
         Self { event_type, details, named: NamedKeys::default(), is_deferrable: false }
     }
 
     /// The details of an operation that has ended a lease with these keys.
-    pub(crate) fn of_lease_end(event_type: &'static str, lease: u64, keys: Vec<Key>) -> Self {
+    pub fn of_lease_end(event_type: &'static str, lease: u64, keys: Vec<Key>) -> Self {
         let mut ended = Self::new(event_type, &[]);
         ended.named.add_lease(lease);
         ended.named.set_ended_keys(keys);

@@ -10,4 +10,5 @@ pub use vaylix_audit::{
     AuditCursor, AuditEvent, AuditPage, Gap, IncompleteLine, Search, Settings, Summary, VerifyError,
     check_reopen, may_have_executed, stdout_lag, verify,
 };
-pub(crate) use vaylix_audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind};
+pub(crate) use vaylix_audit::{AuditReservation, EventHeader};
+pub use vaylix_audit::{Event, Log, SuppressionKind};

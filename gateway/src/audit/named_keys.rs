@@ -10,8 +10,8 @@ use vaylix_engine::key::Key;
 use vaylix_proto::Text;
 use vaylix_settings::escape;
 
-use crate::core::write::effects::Effect;
-use crate::core::{Effects, Keys};
+use crate::write::effects::Effect;
+use crate::{Effects, Keys};
 
 /// Bytes of details at which an event is full. Even escaped, its line stays well below the length limit.
 const EVENT_BYTES: usize = 32 * 1024;
@@ -60,7 +60,7 @@ impl Kind {
 }
 
 /// The name and the value of the detail that names one key.
-pub(crate) fn detail_of(key: &[u8]) -> (&'static str, Text) {
+pub fn detail_of(key: &[u8]) -> (&'static str, Text) {
     let (kind, text) = name_of(Keys::One(key));
     (Kind::NAMES[kind as usize], text)
 }

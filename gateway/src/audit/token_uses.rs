@@ -18,8 +18,8 @@ use vaylix_consensus::host;
 use vaylix_policy::record::Token;
 use vaylix_proto::Text;
 
-use crate::core::Gateway;
-use crate::core::convert::{millis, now_ms};
+use crate::Gateway;
+use crate::convert::{millis, now_ms};
 
 /// A crash loses the uses of up to one interval. The first use of a token triggers a save of its own.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ pub struct ExpiringToken {
 }
 
 #[derive(Default)]
-pub(crate) struct TokenUses {
+pub struct TokenUses {
     uses: Mutex<Uses>,
     /// The content of the file. Locked while it is written.
     saved: Mutex<Vec<u8>>,
@@ -106,12 +106,12 @@ impl TokenUses {
     }
 
     /// In unix milliseconds; none if this node knows of no use.
-    pub(crate) fn last_ms(&self, id: &str) -> Option<u64> {
+    pub fn last_ms(&self, id: &str) -> Option<u64> {
         self.uses.lock().tokens.get(id).map(|known| if known.clients > 0 { now_ms() } else { known.at_ms })
     }
 
     /// Of the valid tokens that were recently used on this node, the one that expires first.
-    pub(crate) fn next_to_expire<'t>(
+    pub fn next_to_expire<'t>(
         &self,
         tokens: impl IntoIterator<Item = (&'t Text, &'t Token)>,
         now_ms: u64,

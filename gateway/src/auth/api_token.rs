@@ -16,16 +16,14 @@ use zeroize::Zeroizing;
 use super::confirmation::confirm_rules;
 use super::secret::Secret;
 use super::{claimed_name, token};
-use crate::core::audit::SuppressionKind;
-use crate::core::convert::hex;
-use crate::core::request::AuditedResponse;
-use crate::core::request::admission::Login;
-use crate::core::{
-    AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, RequestContext, errors,
-};
+use crate::audit::SuppressionKind;
+use crate::convert::hex;
+use crate::request::AuditedResponse;
+use crate::request::admission::Login;
+use crate::{AuditDetails, ClientContext, Connection, Gateway, Identity, Metric, RequestContext, errors};
 
 /// The id and the text of a new token.
-pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
+pub fn generate() -> Result<(Text, Secret), ErrorReply> {
     let mut random = Zeroizing::new([0; ID_BYTES + SECRET_BYTES]);
     getrandom::fill(&mut *random).map_err(|_| errors::hashing_failed())?;
     let id = hex(&random[..ID_BYTES]);
@@ -35,7 +33,7 @@ pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
 }
 
 /// The hash in a token's record. The time of comparing two hashes reveals nothing about a token.
-pub(crate) fn digest(text: &str) -> String {
+pub fn digest(text: &str) -> String {
     hex(&Sha256::digest(text.as_bytes()))
 }
 
@@ -237,55 +235,4 @@ pub(crate) fn expired_count(gateway: &Gateway) -> usize {
     gateway
         .policy()
         .map_or(0, |policy| policy.tokens.values().filter(|token| token.has_expired(now_ms)).count())
-}
-
-#[cfg(test)]
-mod tests {
-    use vaylix_consensus::{Config, Node};
-    use vaylix_proto::{Command, api_token};
-
-    use crate::core::limits::TOKEN_LOGIN_EVENTS;
-    use crate::core::request::tests::{call, settings};
-    use crate::{Administrator, Authentication, Caller, Settings, TokenRequest};
-
-    #[tokio::test]
-    async fn tokens_cost_no_hash_cause_no_lockout_and_do_not_flood_the_audit_log() {
-        let dir = tempfile::tempdir().unwrap();
-        let node = Node::start(Config::new(dir.path())).await.unwrap();
-        let administrator = Administrator::default();
-        let authentication = Authentication::Required { administrator, accepts_well_known: true };
-        let settings = Settings { authentication, ..settings(&node, dir.path()) };
-        let access = crate::Access::open(node, settings).await.unwrap();
-        let gateway = access.gateway.clone();
-        let client = || gateway.new_client(crate::core::request::tests::connection(1));
-        let mut caller = Caller::new(gateway.clone(), client(), [1; 16]);
-        caller.log_in("vaylix", "vaylix").await.unwrap();
-        let request = TokenRequest { user: "vaylix".into(), name: String::new(), ttl_ms: None };
-        let valid = access.users.create_token(&mut caller, request.clone()).await.unwrap();
-        let revoked = access.users.create_token(&mut caller, request).await.unwrap();
-        access.users.revoke_token(&mut caller, revoked.view.id).await.unwrap().unwrap();
-        let forged = api_token::compose(&valid.view.id, &"0".repeat(64));
-
-        gateway.auth.hasher.close();
-        let log_in = async |user: &str, password: &str| {
-            let auth = Command::Auth { user: user.into(), password: password.into() };
-            call(&gateway, &mut client(), auth).await.map(drop).map_err(|refusal| refusal.code.to_string())
-        };
-        assert_eq!(log_in("vaylix", "other").await, Err("SRV-005".into()), "a password needs the hasher");
-        let audit = &gateway.recorder.audit;
-        while audit.suppressed() == 0 {
-            for (user, token) in
-                [("vaylix", revoked.text.expose()), ("vaylix", &forged), ("al", valid.text.expose())]
-            {
-                assert_eq!(log_in(user, token).await, Err("SRV-008".into()));
-            }
-        }
-        let refused = audit.suppressed();
-        let mut logins = 0;
-        while audit.suppressed() == refused {
-            assert_eq!(log_in("vaylix", valid.text.expose()).await, Ok(()));
-            logins += 1;
-        }
-        assert!(logins > TOKEN_LOGIN_EVENTS.burst, "refused logins hide no valid one: {logins}");
-    }
 }

@@ -35,7 +35,7 @@ struct Cost {
 impl Cost {
     fn of_new_hashes() -> Self {
         // `cargo test --release` and `--all-features` enable the feature too, so it is not enough on its own.
-        #[cfg(all(feature = "cheap-hashes", debug_assertions))]
+        #[cfg(all(feature = "testing", debug_assertions))]
         if std::env::var_os("VAYLIX_TEST_HASHES").is_some_and(|cost| cost == "cheap") {
             return Self { memory_kib: Params::MIN_M_COST, passes: Params::MIN_T_COST };
         }

@@ -21,9 +21,9 @@ use vaylix_consensus::NodeId;
 use vaylix_proto::ErrorReply;
 
 use super::password_cache::CurrentHashes;
-use crate::core::Gateway;
-use crate::core::forwarding::LEADER_TIME_MAX;
-use crate::core::forwarding::format::Format;
+use crate::Gateway;
+use crate::forwarding::LEADER_TIME_MAX;
+use crate::forwarding::format::Format;
 
 /// The pause between two rounds of requests.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ impl Gateway {
 }
 
 /// Answers the request of another member. The response is empty if this node is stopping or cannot read the request.
-pub(crate) fn answer(gateway: Option<&Gateway>, request: &[u8]) -> Bytes {
+pub fn answer(gateway: Option<&Gateway>, request: &[u8]) -> Bytes {
     let (Some(gateway), Ok(Request { passwords_after })) = (gateway, Format::Passwords.decode(request))
     else {
         return Bytes::new();
@@ -120,7 +120,7 @@ async fn fetch(gateway: &Gateway, member: NodeId, passwords_after: u64) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::convert::hex;
+    use crate::convert::hex;
 
     #[test]
     fn the_messages_keep_their_bytes() {

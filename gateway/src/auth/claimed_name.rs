@@ -2,8 +2,8 @@
 
 use vaylix_proto::Text;
 
-use crate::core::Gateway;
-use crate::core::settings::are_default_credentials;
+use crate::Gateway;
+use crate::settings::are_default_credentials;
 
 /// Stands for what may be a secret.
 const HIDDEN: &str = "…";

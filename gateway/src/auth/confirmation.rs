@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 use vaylix_consensus::Consistency;
 
-use crate::core::Gateway;
-use crate::core::limits::REFUSAL_CONFIRMATION_TIMEOUT;
+use crate::Gateway;
+use crate::limits::REFUSAL_CONFIRMATION_TIMEOUT;
 
 /// Waits before this node refuses a credential that the leader may have created a moment ago. Returns whether this
 /// node has the newest rules.
-pub(crate) async fn confirm_rules(gateway: &Gateway) -> bool {
+pub async fn confirm_rules(gateway: &Gateway) -> bool {
     confirm_within(gateway, REFUSAL_CONFIRMATION_TIMEOUT).await
 }
 

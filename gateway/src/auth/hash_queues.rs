@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use vaylix_proto::{ErrorReply, Text};
 
-use crate::core::errors;
+use crate::errors;
 
 /// Whose hashes a queue has.
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -14,7 +14,7 @@ const REMEMBERED_TIME: Duration = Duration::from_hours(24);
 
 /// The newest token of each signing key, by the key's fingerprint.
 #[derive(Default)]
-pub(crate) struct IssuerClocks(Mutex<HashMap<String, Reading>>);
+pub struct IssuerClocks(Mutex<HashMap<String, Reading>>);
 
 struct Reading {
     issued_at_ms: u64,
@@ -33,7 +33,7 @@ impl IssuerClocks {
     }
 
     /// The least time that the issuer with these keys can have now, in Unix milliseconds; 0 if it is unknown.
-    pub(crate) fn now_ms(&self, keys: &[String]) -> u64 {
+    pub fn now_ms(&self, keys: &[String]) -> u64 {
         let readings = self.0.lock();
         let advanced = |reading: &Reading| {
             let elapsed_ms = u64::try_from(reading.seen.elapsed().as_millis()).unwrap_or(0);

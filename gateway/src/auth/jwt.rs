@@ -1,6 +1,6 @@
 //! Logins with a JWT, which stands for an existing user and has the restrictions of an API token.
 //!
-//! The feature `identity` verifies a token once. The login then rests on a [`JwtProof`], which every node can check
+//! The service `identity` verifies a token once. The login then rests on a [`JwtProof`], which every node can check
 //! against its access rules. Expiry follows the wall clock, as at the issuer: log time can lag it for days.
 
 use std::collections::HashMap;
@@ -16,51 +16,55 @@ use vaylix_proto::{Code, ErrorReply, Text};
 
 use super::api_token;
 use super::issuer_clocks::IssuerClocks;
-use crate::core::convert::now_ms;
-use crate::core::request::AuditedResponse;
-use crate::core::request::admission::Login;
-use crate::core::{AuditDetails, ClientContext, Gateway, Identity, Metric, errors};
+use crate::convert::now_ms;
+use crate::request::AuditedResponse;
+use crate::request::admission::Login;
+use crate::{AuditDetails, ClientContext, Gateway, Identity, Metric, errors};
 
 /// Verified bearer tokens that a node remembers. A full table is emptied.
 const VERIFIED_MAX: usize = 16_384;
 
 /// A JWT that stands for a user.
-pub(crate) struct Accepted {
-    pub(crate) user: Text,
-    pub(crate) proof: Arc<JwtProof>,
+pub struct Accepted {
+    /// The user that it logs in.
+    pub user: Text,
+    /// What every node can check later without the token.
+    pub proof: Arc<JwtProof>,
     /// The revision of the access rules that accepted it.
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// For the audit event of the login.
-    pub(crate) details: Vec<(&'static str, Text)>,
+    pub details: Vec<(&'static str, Text)>,
 }
 
 /// Why a JWT, or a login through an issuer, is refused.
 #[derive(Clone, Debug)]
-pub(crate) struct Rejection {
+pub struct Rejection {
     /// A stable word for the audit log.
-    pub(crate) reason: &'static str,
+    pub reason: &'static str,
     /// For the client. It names no setting, because the client has not logged in.
-    pub(crate) explanation: String,
+    pub explanation: String,
     /// Whether another attempt may succeed, so that the client gets `SRV-005`.
-    pub(crate) is_temporary: bool,
+    pub is_temporary: bool,
     /// The issuer, and what is verified about the token, for the audit log.
-    pub(crate) details: Vec<(&'static str, Text)>,
+    pub details: Vec<(&'static str, Text)>,
 }
 
 impl Rejection {
     /// The reason that lets a password with the form of a JWT be checked as a password.
-    pub(crate) const UNKNOWN_ISSUER: &str = "unknown_issuer";
+    pub const UNKNOWN_ISSUER: &str = "unknown_issuer";
 
-    pub(crate) fn new(reason: &'static str, explanation: impl Into<String>) -> Self {
+    /// A permanent rejection.
+    pub fn new(reason: &'static str, explanation: impl Into<String>) -> Self {
         Self { reason, explanation: explanation.into(), is_temporary: false, details: Vec::new() }
     }
 
-    pub(crate) fn temporary(self) -> Self {
+    /// Marks the rejection as one after which the client may retry.
+    pub fn temporary(self) -> Self {
         Self { is_temporary: true, ..self }
     }
 
     /// The error for the client. `code` applies unless the rejection is temporary.
-    pub(crate) fn reply(&self, code: Code) -> ErrorReply {
+    pub fn reply(&self, code: Code) -> ErrorReply {
         let (code, what) = match code {
             _ if self.is_temporary => {
                 (Code::EngineWorkerClosed, "the login cannot be checked now; try again")
@@ -71,7 +75,8 @@ impl Rejection {
         ErrorReply::new(code, &*redact(&format!("{what}: {}", self.explanation)))
     }
 
-    pub(crate) fn audit_details(&self, method: &str) -> AuditDetails {
+    /// The audit event of a login that was refused in this way.
+    pub fn audit_details(&self, method: &str) -> AuditDetails {
         let mut audited = AuditDetails::new("auth", &[("method", method), ("reason", self.reason)]);
         audited.details.extend_from_slice(&self.details);
         audited
@@ -80,12 +85,12 @@ impl Rejection {
 
 /// What a node keeps for logins with JWTs.
 #[derive(Default)]
-pub(crate) struct Jwts {
+pub struct Jwts {
     /// Bearer tokens by their SHA-256. An entry counts only at the revision that accepted it.
     verified: RwLock<HashMap<[u8; 32], Arc<Accepted>>>,
     /// The earliest expiry among the logins that were checked since the last one passed; 0 for none.
     next_expiry_ms: AtomicU64,
-    pub(crate) issuer_clocks: IssuerClocks,
+    pub issuer_clocks: IssuerClocks,
 }
 
 impl Jwts {
@@ -108,7 +113,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when the token is refused, `SRV-005` when this node cannot tell.
-    pub(crate) async fn identify_by_jwt(
+    pub async fn identify_by_jwt(
         &self,
         client: &mut ClientContext,
         request: RequestId,

@@ -72,7 +72,7 @@ impl Default for Lockout {
 }
 
 /// The failed logins of this node.
-pub(crate) struct Failures {
+pub struct Failures {
     settings: Lockout,
     hashers: [RandomState; 2],
     state: Mutex<LockoutState>,
@@ -160,7 +160,7 @@ impl Failures {
         })
     }
 
-    pub(crate) fn settings(&self) -> Lockout {
+    pub fn settings(&self) -> Lockout {
         self.settings
     }
 
@@ -231,7 +231,7 @@ impl Failures {
     }
 
     /// The number of pairs of name and address that are locked at `now`.
-    pub(crate) fn locked_count(&self, now: Instant) -> usize {
+    pub fn locked_count(&self, now: Instant) -> usize {
         self.state.lock().pairs.values().filter(|record| record.is_locked(now)).count()
     }
 

@@ -1,21 +1,21 @@
 //! Who a client is: logins, passwords, tokens and sessions.
 
 pub(crate) mod abandoned;
-pub(crate) mod api_token;
+pub mod api_token;
 mod argon;
 pub(crate) mod authentication;
-pub(crate) mod cache_sharing;
+pub mod cache_sharing;
 pub(crate) mod claimed_name;
 pub(crate) mod confirmation;
 mod hash_queues;
 mod issuer_clocks;
 pub(crate) mod jwt;
 pub(crate) mod lockout;
-pub(crate) mod password;
+pub mod password;
 pub(crate) mod password_cache;
 pub(crate) mod refused_passwords;
 pub(crate) mod secret;
-pub(crate) mod session;
+pub mod session;
 pub(crate) mod token;
 pub(crate) mod token_key;
 mod validity;

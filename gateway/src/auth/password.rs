@@ -29,7 +29,7 @@ use super::argon::{self, DECOY, MEMORY_KIB, PASSES};
 use super::hash_queues::{HashQueues, Place, Source};
 use super::password_cache::PasswordCache;
 use super::secret::Secret;
-use crate::core::errors;
+use crate::errors;
 
 /// Most concurrent hashes, however many cores there are.
 const CONCURRENCY_MAX: usize = 4;
@@ -44,7 +44,7 @@ pub(crate) const LEN_MIN: usize = 12;
 
 /// The password policy of CREATE USER and ALTER USER: long enough, with an ASCII letter and an ASCII digit. Returns all
 /// rules that the password breaks, as text; none if it is accepted.
-pub(crate) fn weakness(password: &str) -> Option<String> {
+pub fn weakness(password: &str) -> Option<String> {
     let bytes = password.as_bytes();
     let rules = [
         (bytes.len() >= LEN_MIN, format!("at least {LEN_MIN} bytes")),
@@ -56,13 +56,14 @@ pub(crate) fn weakness(password: &str) -> Option<String> {
 }
 
 /// Whether a hash from elsewhere can be verified, at not much more than the cost of this release's own.
-pub(crate) fn is_usable_hash(hash: &str) -> bool {
+pub fn is_usable_hash(hash: &str) -> bool {
     let is_bounded = |params: Params| params.m_cost() <= 4 * MEMORY_KIB && params.t_cost() <= 4 * PASSES;
     PasswordHash::new(hash)
         .is_ok_and(|hash| hash.hash.is_some() && Params::try_from(&hash).is_ok_and(is_bounded))
 }
 
-pub(crate) struct Hasher {
+/// Hashes and verifies passwords on other threads, a few at a time.
+pub struct Hasher {
     permits: Arc<Semaphore>,
     /// Permits for hashes at the lowest priority.
     low_priority: Arc<Semaphore>,
@@ -85,7 +86,7 @@ impl Hasher {
     }
 
     /// The PHC string of `password` with a fresh salt.
-    pub(crate) async fn hash(&self, password: Secret) -> Result<String, ErrorReply> {
+    pub async fn hash(&self, password: Secret) -> Result<String, ErrorReply> {
         let permit = self.acquire().await?;
         run_job(permit, Arc::clone(&self.low_priority), move || argon::hash(password.expose().as_bytes()))
             .await
@@ -96,7 +97,7 @@ impl Hasher {
     ///
     /// # Errors
     /// `SRV-009` when the stored hash is unreadable.
-    pub(crate) async fn verify(&self, password: Secret, hash: Option<String>) -> Result<bool, ErrorReply> {
+    pub async fn verify(&self, password: Secret, hash: Option<String>) -> Result<bool, ErrorReply> {
         self.check(self.acquire().await?, password, hash).await
     }
 
@@ -141,7 +142,7 @@ impl Hasher {
     }
 
     /// Waits behind the other passwords that this user sets. Hold the result while hashing for the change.
-    pub(crate) async fn queue_change(&self, user: Text) -> Result<impl Send + use<'_>, ErrorReply> {
+    pub async fn queue_change(&self, user: Text) -> Result<impl Send + use<'_>, ErrorReply> {
         self.queues.pass(Source::Changes(user)).await
     }
 
@@ -172,17 +173,17 @@ impl Hasher {
     }
 
     /// Makes every later hash fail.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn close(&self) {
         self.permits.close();
     }
 
     /// Keeps all hashes waiting until the result is dropped.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) async fn pause(&self) -> OwnedSemaphorePermit {
-        let first = self.acquire().await.unwrap();
-        let others = u32::try_from(self.permits.available_permits()).unwrap();
-        let mut all = Arc::clone(&self.permits).acquire_many_owned(others).await.unwrap();
+        let first = self.acquire().await.expect("the hasher is open");
+        let others = u32::try_from(self.permits.available_permits()).expect("there are few permits");
+        let mut all = Arc::clone(&self.permits).acquire_many_owned(others).await.expect("it is open");
         all.merge(first);
         all
     }
@@ -256,7 +257,7 @@ mod tests {
     use vaylix_proto::Code;
 
     use super::{DECOY, Hasher, Source, concurrency, is_usable_hash, run_job, weakness};
-    use crate::core::auth::secret::Secret;
+    use crate::auth::secret::Secret;
 
     const PATIENCE: Duration = Duration::from_secs(60);
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));

@@ -21,7 +21,7 @@ use vaylix_fairness::{Bucket, Rate};
 use vaylix_proto::ErrorReply;
 
 use super::secret::Secret;
-use crate::core::errors;
+use crate::errors;
 
 /// How often the cache accepts one user: all connections of a large service at once, then about as often as a core can
 /// hash.
@@ -174,7 +174,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::{COUNT_MAX, LEN_MAX, PasswordCache, PasswordProof, RATE};
-    use crate::core::auth::secret::Secret;
+    use crate::auth::secret::Secret;
 
     fn proof(cache: &PasswordCache, hash: &str, password: &str) -> PasswordProof {
         cache.proof(hash, &Secret::from(password)).unwrap()

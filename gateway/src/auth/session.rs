@@ -10,9 +10,9 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::token;
-use crate::core::convert::millis;
-use crate::core::request::ClientInfo;
-use crate::core::{Caller, ClientContext, Gateway, Identity, Listener, Operation};
+use crate::convert::millis;
+use crate::request::ClientInfo;
+use crate::{Caller, ClientContext, Gateway, Identity, Listener, Operation};
 
 /// Least number of entries at which those of closed connections are removed.
 const SWEEP_AT_MIN: usize = 64;
@@ -22,7 +22,7 @@ const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The connections of the data plane, and the streams of the other listeners.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<SessionTable>);
+pub struct Sessions(Mutex<SessionTable>);
 
 #[derive(Default)]
 struct SessionTable {
@@ -74,7 +74,7 @@ impl Sessions {
     }
 
     /// Whether all sessions of a user were ended after a login at this time.
-    pub(crate) fn were_ended_after(&self, user: &str, login_ms: u64) -> bool {
+    pub fn were_ended_after(&self, user: &str, login_ms: u64) -> bool {
         self.0.lock().ended_at_ms.get(user).is_some_and(|ended_at_ms| login_ms < *ended_at_ms)
     }
 
@@ -105,7 +105,8 @@ pub enum SessionChoice {
 }
 
 impl SessionChoice {
-    pub(crate) fn operation(&self) -> Operation {
+    /// The operation that ends these sessions.
+    pub fn operation(&self) -> Operation {
         let detail = match self {
             Self::Id(id) => ("session", &**id),
             Self::User(user) => ("target_user", &**user),
@@ -145,7 +146,7 @@ impl Caller {
 }
 
 /// The sessions, by id.
-pub(crate) fn list(gateway: &Gateway) -> Vec<SessionView> {
+pub fn list(gateway: &Gateway) -> Vec<SessionView> {
     token::drop_ended(gateway);
     let mut views: Vec<_> = connected(gateway).into_iter().map(|(view, _)| view).collect();
     views.extend(gateway.auth.tokens.views());
@@ -154,7 +155,7 @@ pub(crate) fn list(gateway: &Gateway) -> Vec<SessionView> {
 }
 
 /// Makes these sessions log in again, and returns their number.
-pub(crate) fn end(gateway: &Gateway, choice: &SessionChoice) -> usize {
+pub fn end(gateway: &Gateway, choice: &SessionChoice) -> usize {
     let is_selected = |session: &SessionView| match choice {
         SessionChoice::Id(id) => session.id == *id && session.user.is_some(),
         SessionChoice::User(user) => session.user.as_ref() == Some(user),

@@ -16,8 +16,8 @@ use vaylix_proto::{Credential, ErrorReply};
 
 use super::session::SessionView;
 use super::{api_token, jwt};
-use crate::core::convert::{hex, unix_ms};
-use crate::core::{ClientContext, Gateway, Identity, Policy, errors};
+use crate::convert::{hex, unix_ms};
+use crate::{ClientContext, Gateway, Identity, Policy, errors};
 
 /// How long a token is good for.
 pub const TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
@@ -194,7 +194,7 @@ impl Gateway {
 }
 
 /// Refuses a token for a login whose credential has changed since it was checked. A token must not outlive it.
-pub(crate) fn require_same_credential(
+pub fn require_same_credential(
     gateway: &Gateway,
     login: &Identity,
     policy: &Policy,

@@ -8,10 +8,10 @@ use sha2::Sha256;
 use vaylix_proto::ErrorReply;
 use zeroize::Zeroizing;
 
-use crate::core::errors;
+use crate::errors;
 
 /// A MAC that is compared in constant time.
-pub(crate) type Mac = CtOutput<Hmac<Sha256>>;
+pub type Mac = CtOutput<Hmac<Sha256>>;
 
 /// The key of the tokens: the same on all nodes of a cluster. Never shown.
 #[derive(Clone)]
@@ -39,12 +39,13 @@ impl TokenKey {
     }
 
     /// Each kind of token must begin its messages with its own prefix.
-    pub(crate) fn sign(&self, message: &str) -> Mac {
+    pub fn sign(&self, message: &str) -> Mac {
         let hmac = Hmac::<Sha256>::new_from_slice(&*self.key).expect("HMAC accepts keys of any length");
         hmac.chain_update(message).finalize()
     }
 
-    pub(crate) fn verify(&self, message: &str, mac: &Mac) -> bool {
+    /// Whether this key, or another that it accepts, has signed the message.
+    pub fn verify(&self, message: &str, mac: &Mac) -> bool {
         std::iter::once(self).chain(&self.others).any(|key| key.sign(message) == *mac)
     }
 }
@@ -56,11 +57,12 @@ impl fmt::Debug for TokenKey {
 }
 
 /// The claims of a token, and their MAC.
-pub(crate) fn split(token: &str) -> Option<(&str, Mac)> {
+pub fn split(token: &str) -> Option<(&str, Mac)> {
     let (claims, mac) = token.rsplit_once('_')?;
     Some((claims, CtOutput::new(unhex(mac)?.as_slice().try_into().ok()?)))
 }
 
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
+/// Decodes hexadecimal digits of either case.
+pub fn unhex(text: &str) -> Option<Vec<u8>> {
     base16ct::mixed::decode_vec(text).ok()
 }

@@ -2,12 +2,12 @@
 
 use vaylix_policy::{Clocks, Proof, Validity};
 
-use crate::core::{ClientContext, Gateway, Identity, Policy, convert};
+use crate::{ClientContext, Gateway, Identity, Policy, convert};
 
 impl Gateway {
     /// Decides whether a login is still valid. An expiry changes no rule, so every request must ask.
     #[inline]
-    pub(crate) fn validate(&self, policy: &Policy, login: &Identity) -> Validity {
+    pub fn validate(&self, policy: &Policy, login: &Identity) -> Validity {
         let validity = vaylix_policy::validate(policy, login, &NodeClocks(self));
 
         // Nothing else wakes an idle watch when its JWT expires.
@@ -21,7 +21,7 @@ impl Gateway {
     }
 
     /// Updates a client's identity to these rules, or removes it if the login has ended.
-    pub(crate) fn revalidate(&self, policy: &Policy, client: &mut ClientContext) {
+    pub fn revalidate(&self, policy: &Policy, client: &mut ClientContext) {
         let Some(login) = client.identity() else { return };
         let validity = self.validate(policy, login);
         client.apply_validity(validity);

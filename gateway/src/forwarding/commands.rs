@@ -16,9 +16,9 @@ use vaylix_proto::{Command, ErrorReply, Metadata, Reply, Request, RequestId, Wri
 use super::CatchUp;
 use super::format::{Format, WireError, corrupted};
 use super::login::ForwardedLogin;
-use crate::core::request::caller::ErrorDetail;
-use crate::core::write::pipeline::Pipeline;
-use crate::core::{CallError, Caller, ClientContext, Gateway, Listener, errors};
+use crate::request::caller::ErrorDetail;
+use crate::write::pipeline::Pipeline;
+use crate::{CallError, Caller, ClientContext, Gateway, Listener, errors};
 
 /// How a command is to be executed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,10 +61,12 @@ impl Executor {
     }
 }
 
-pub(crate) struct Forwarded {
-    pub(crate) id: RequestId,
-    pub(crate) command: Command,
-    pub(crate) execution: Execution,
+/// A command that a follower has forwarded to the leader.
+#[expect(missing_docs, reason = "the type of each field says what it is")]
+pub struct Forwarded {
+    pub id: RequestId,
+    pub command: Command,
+    pub execution: Execution,
 }
 
 /// The reply, and after a write the revision of the state.
@@ -79,9 +81,10 @@ pub(crate) struct LeaderAnswer {
     pub(crate) executor: Option<Executor>,
 }
 
+/// Commands as a follower sends them to the leader.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct WireRequest {
+pub struct WireRequest {
     login: ForwardedLogin,
     commands: Vec<WireCommand>,
     timeout_ms: u64,
@@ -106,8 +109,9 @@ struct WireCommand {
     if_version: Option<u64>,
 }
 
+/// The leader's response to a [`WireRequest`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct WireAnswer {
+pub struct WireAnswer {
     /// One for each command, or one failure that holds for all.
     results: Vec<WireResult>,
     executor: Option<Executor>,
@@ -235,7 +239,7 @@ fn read_answer(response: &[u8], count: usize) -> Result<LeaderAnswer, ErrorReply
 }
 
 /// Executes commands that a follower has forwarded. There is no `gateway` when the server has ended.
-pub(crate) async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
+pub async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
     let outcomes = match &gateway {
         Some(gateway) => execute(gateway, &request).await,
         None => Err(errors::closed()),
@@ -265,7 +269,7 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
 }
 
 /// As in a session, consecutive writes share a log entry. Any other command waits for earlier writes.
-pub(crate) async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
+pub async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
     let gateway = caller.gateway.clone();
     let mut outcomes = Vec::new();
     let mut writes = Pipeline::default();

@@ -91,7 +91,7 @@ pub(crate) fn corrupted(reason: impl Display) -> ErrorReply {
 
 /// An error on its way between nodes.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct WireError {
+pub struct WireError {
     code: String,
     name: String,
     message: String,

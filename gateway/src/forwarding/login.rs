@@ -14,7 +14,7 @@ use vaylix_fairness::User;
 use vaylix_policy::{ANONYMOUS, JwtProof, Proof};
 use vaylix_proto::ErrorReply;
 
-use crate::core::{ClientContext, Connection, Gateway, Identity, Listener, Policy, errors};
+use crate::{ClientContext, Connection, Gateway, Identity, Listener, Policy, errors};
 
 /// A client that another node has authenticated.
 #[derive(Clone, Debug, Serialize, Deserialize)]

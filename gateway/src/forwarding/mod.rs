@@ -4,7 +4,7 @@
 //! same user, from the same address: see [`login`]. [`format`] has the kinds of messages. Operations of the
 //! control plane are opaque here.
 
-pub(crate) mod commands;
+pub mod commands;
 pub(crate) mod format;
 pub(crate) mod login;
 pub(crate) mod requests;
@@ -17,11 +17,11 @@ use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency, ForwardTarget, LeaderReport, NodeId, Unreachable};
 use vaylix_proto::{Code, ErrorReply};
 
-use crate::core::{Gateway, errors};
+use crate::{Gateway, errors};
 
 /// How long the leader may take for a client that names no time. The wait ends earlier when the leader is
 /// replaced or silent.
-pub(crate) const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
+pub const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// How long a response waits for this node to catch up with the leader.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub(crate) const PLACES_PER_USER: usize = 256;
 const PLACE_BYTES: usize = 16 * 1024;
 
 /// What this node applies before it passes the leader's response on: the client reads here next.
-pub(crate) enum CatchUp {
+pub enum CatchUp {
     /// The request has changed nothing.
     Nothing,
     /// The log up to this index.
@@ -88,7 +88,7 @@ impl Gateway {
 
     /// Sends a request to the leader, once, reads its response, and catches up. `None` if the leader has
     /// certainly not executed it.
-    pub(crate) async fn forward<T>(
+    pub async fn forward<T>(
         &self,
         leader: &ForwardTarget,
         request: Bytes,

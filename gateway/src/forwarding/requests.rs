@@ -7,10 +7,10 @@ use vaylix_proto::{Command, WriteId};
 
 use super::LEADER_TIME_MAX;
 use super::commands::{Execution, Forwarded};
-use crate::core::activity::subject::{Subject, first_keys};
-use crate::core::request::AuditedResponse;
-use crate::core::request::admission::DeferredCommand;
-use crate::core::{ClientContext, Gateway, RequestContext, errors};
+use crate::activity::subject::{Subject, first_keys};
+use crate::request::AuditedResponse;
+use crate::request::admission::DeferredCommand;
+use crate::{ClientContext, Gateway, RequestContext, errors};
 
 /// The maximum number of requests in one message.
 const REQUESTS_MAX: usize = 256;

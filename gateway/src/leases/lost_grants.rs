@@ -22,9 +22,9 @@ use vaylix_engine::{FeatureLevel, Key};
 use vaylix_policy::ANONYMOUS;
 use vaylix_proto::{Command, ErrorReply, Permission, Text};
 
-use crate::core::execute::proposal_error;
-use crate::core::rbac::edit::Edit;
-use crate::core::{AuditDetails, Gateway, Identity, Policy, errors};
+use crate::execute::proposal_error;
+use crate::rbac::edit::Edit;
+use crate::{AuditDetails, Gateway, Identity, Policy, errors};
 
 /// The system record with the access revision that the last restore of users has created.
 const RESTORE_RECORD: &str = "restore/users";
@@ -64,7 +64,7 @@ pub struct LostKeys {
 }
 
 /// Marks the change that follows `policy` as a restore. None below the feature level that keeps locks.
-pub(crate) fn restore_mark(gateway: &Gateway, policy: &Policy) -> Option<Edit> {
+pub fn restore_mark(gateway: &Gateway, policy: &Policy) -> Option<Edit> {
     if gateway.reader.feature_level() < FeatureLevel::KEPT_LOCKS {
         return None;
     }
@@ -155,7 +155,7 @@ async fn write_for_history(
 }
 
 /// The keys that a change of the rules from `before` to `after` would delete. Blocks.
-pub(crate) fn keys(root: StateView, before: Arc<Policy>, after: Policy) -> LostKeys {
+pub fn keys(root: StateView, before: Arc<Policy>, after: Policy) -> LostKeys {
     Search { root, policy: Arc::new(after), before: Some(before), was_checked: true }.keys()
 }
 

@@ -1,6 +1,6 @@
 //! Leases and locks: whose they are, how many a user has, their renewal, and their end.
 
-pub(crate) mod lost_grants;
+pub mod lost_grants;
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use vaylix_policy::record::USER_PREFIX;
 use vaylix_policy::{ANONYMOUS, AuditedPrefixes};
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
-use crate::core::convert::millis;
-use crate::core::execute::read_error;
-use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::{Gateway, Identity, Keys, errors};
+use crate::convert::millis;
+use crate::execute::read_error;
+use crate::limits::KEYS_INLINE_MAX;
+use crate::{Gateway, Identity, Keys, errors};
 
 /// The greatest TTL of a lease: 30 days.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -88,7 +88,7 @@ fn check_grant(gateway: &Gateway, ttl: Duration, identity: &Identity) -> Result<
 }
 
 /// Refuses a further lease if the user has reached the limit.
-pub(crate) fn check_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
+pub fn check_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
     let leases_max = gateway.limits().leases_per_user_max;
     if gateway.reader.leases_of(identity.user()).leases >= leases_max {
         return Err(errors::user_limit(leases_max, "leases", "max-leases-per-user"));
@@ -107,7 +107,7 @@ fn check_queue(gateway: &Gateway, key: &Text, lease: u64, identity: &Identity) -
 }
 
 /// Refuses a further place in a lock's queue if the user has reached the limit.
-pub(crate) fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
+pub fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Result<(), ErrorReply> {
     let waiters_max = gateway.limits().waiters_per_user_max;
     if gateway.reader.leases_of(identity.user()).waiters >= waiters_max {
         return Err(errors::user_limit(waiters_max, "waiters in lock queues", "max-lock-waiters-per-user"));
@@ -116,7 +116,7 @@ pub(crate) fn check_waiter_count(gateway: &Gateway, identity: &Identity) -> Resu
 }
 
 /// The keys of a lease, for the audit event of its end.
-pub(crate) async fn keys_of(gateway: &Gateway, lease: u64) -> Result<Vec<Key>, ErrorReply> {
+pub async fn keys_of(gateway: &Gateway, lease: u64) -> Result<Vec<Key>, ErrorReply> {
     let root = gateway.root().await?;
     let list =
         move || -> Vec<Key> { root.keys_of_lease(lease).map(|entry| entry.key_bytes().into()).collect() };
@@ -162,7 +162,7 @@ pub(crate) async fn renew(
 
 /// Ends the leases and writers of users who were dropped. The caller holds the lock for changes of the
 /// access rules, so that no user of the same name is created meanwhile.
-pub(crate) async fn end_orphans(gateway: &Gateway) -> Result<(), ProposeError> {
+pub async fn end_orphans(gateway: &Gateway) -> Result<(), ProposeError> {
     // Leases from a time without logins end by their TTL, as their holders expect.
     let is_gone = |state: &StateView, owner: &str| {
         owner != ANONYMOUS && state.system_get(&format!("{USER_PREFIX}{owner}")).is_none()
@@ -185,6 +185,6 @@ pub(crate) async fn watch_orphans(gateway: Gateway) {
 }
 
 /// The shortest TTL of a lease. Clients of etcd count in whole seconds.
-pub(crate) fn whole_ttl_ms_min(gateway: &Gateway) -> u64 {
+pub fn whole_ttl_ms_min(gateway: &Gateway) -> u64 {
     millis(gateway.node.lease_ttl_min()).next_multiple_of(1000)
 }

@@ -9,27 +9,28 @@ use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_fairness::{BusyTime, Rooms};
 use vaylix_proto::ErrorReply;
 
-use crate::core::errors;
+use crate::errors;
 
 /// Runs jobs of one kind, a limited number at a time. Users take turns, and the jobs of each keep their order.
 #[derive(Clone)]
-pub(crate) struct ConcurrencyLimit {
+pub struct ConcurrencyLimit {
     shares: Arc<Rooms>,
     all: Arc<Semaphore>,
 }
 
 impl ConcurrencyLimit {
-    pub(crate) fn new(at_once_max: usize) -> Self {
+    /// At most this many jobs at once, of one user or of all together.
+    pub fn new(at_once_max: usize) -> Self {
         Self::shared(at_once_max, 0)
     }
 
     /// At most `share` jobs of one user at once, and `spare` more of all users together.
-    pub(crate) fn shared(share: usize, spare: usize) -> Self {
+    pub fn shared(share: usize, spare: usize) -> Self {
         Self { shares: Arc::new(Rooms::new(share)), all: Arc::new(Semaphore::new(share + spare)) }
     }
 
     /// Whether a new job would have to wait, whatever its user.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.all.available_permits() == 0
     }
 
@@ -45,7 +46,7 @@ impl ConcurrencyLimit {
     ///
     /// # Errors
     /// `SRV-005` when the runtime is shutting down.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ErrorReply> {
@@ -65,7 +66,7 @@ impl ConcurrencyLimit {
     ///
     /// # Errors
     /// `SRV-005` when no thread can be started, or the job panicked.
-    pub(crate) async fn spawn<T: Send + 'static>(
+    pub async fn spawn<T: Send + 'static>(
         &self,
         name: &str,
         job: impl FnOnce(&Throttle) -> T + Send + 'static,
@@ -85,11 +86,11 @@ impl ConcurrencyLimit {
 
 /// Tells a job to stop when its caller is dropped.
 #[derive(Default)]
-pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
+pub struct CancelOnDrop(Arc<AtomicBool>);
 
 impl CancelOnDrop {
     /// The flag becomes true when `self` is dropped.
-    pub(crate) fn flag(&self) -> Arc<AtomicBool> {
+    pub fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0)
     }
 }

@@ -14,7 +14,7 @@ const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How full this node and its leader are.
 #[derive(Debug, Default)]
-pub(crate) struct Fills {
+pub struct Fills {
     /// Stays empty without a memory limit.
     pub(super) of_memory: Mutex<Fill>,
     /// None while no other node leads and answers.
@@ -23,7 +23,7 @@ pub(crate) struct Fills {
 
 impl Fills {
     /// The leader's figures. A follower also reports being full itself: as leader it would refuse writes.
-    pub(crate) fn of_cluster(&self, status: &Status) -> Fill {
+    pub fn of_cluster(&self, status: &Status) -> Fill {
         let own = self.own(status);
         if status.role == Role::Leader {
             return own;
@@ -46,7 +46,8 @@ fn combine(leader: Fill, own: Fill) -> Fill {
     }
 }
 
-pub(crate) fn lacks_memory_for_all(fill: Fill) -> bool {
+/// Whether memory is short for all users, and not only for those that have used their share.
+pub fn lacks_memory_for_all(fill: Fill) -> bool {
     fill.lacks_memory && !fill.is_only_share_full
 }
 

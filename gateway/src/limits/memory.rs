@@ -31,8 +31,8 @@ use vaylix_proto::ErrorReply;
 use super::fill::Fills;
 use super::memory_available::{available_bytes, kibibytes};
 use super::memory_reserve::{self, Reserve};
-use crate::core::gateway::Inner;
-use crate::core::{Gateway, Identity, Policy, errors};
+use crate::gateway::Inner;
+use crate::{Gateway, Identity, Policy, errors};
 
 /// Memory of a process without keys.
 const PROCESS_BYTES: u64 = 48 << 20;
@@ -81,7 +81,7 @@ impl MemoryLevel {
 
 /// The memory limit, and how close the process is to it.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub struct Memory {
     /// See [`Memory::new`].
     configured_bytes: Option<u64>,
     thresholds: Mutex<Option<Thresholds>>,
@@ -90,7 +90,8 @@ pub(crate) struct Memory {
     is_full: AtomicBool,
     is_at_ceiling: AtomicBool,
     pub(crate) reserve: Reserve,
-    pub(crate) fills: Arc<Fills>,
+    /// How full this node and its leader are.
+    pub fills: Arc<Fills>,
 }
 
 /// In bytes of resident memory. The module's documentation explains both.
@@ -276,7 +277,8 @@ impl Memory {
         Some(thresholds)
     }
 
-    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+    /// The memory limit in force, if there is one.
+    pub fn limit_bytes(&self) -> Option<u64> {
         self.thresholds.lock().map(|thresholds| thresholds.limit)
     }
 
@@ -289,11 +291,12 @@ impl Memory {
         u32::try_from(share).unwrap_or(u32::MAX).clamp(bytes_min, bytes_max)
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    /// Whether the limit is reached, so that writes that add data are refused.
+    pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn set_full(&self, is_full: bool) {
         self.is_full.store(is_full, Ordering::Relaxed);
     }
@@ -370,7 +373,7 @@ impl Gateway {
     }
 
     /// The refusal of a write at the memory limit.
-    pub(crate) fn memory_full(&self) -> ErrorReply {
+    pub fn memory_full(&self) -> ErrorReply {
         let has_history = self.policy().is_ok_and(|policy| policy.prefixes.records_under(""));
         if has_history { errors::memory_full_with_history() } else { errors::memory_full() }
     }
@@ -414,7 +417,7 @@ impl Gateway {
 ///
 /// # Errors
 /// `SRV-101`, or `SRV-005` when the keys cannot be counted.
-pub(crate) async fn check_restore(gateway: &Gateway, bytes: u64) -> Result<(), ErrorReply> {
+pub async fn check_restore(gateway: &Gateway, bytes: u64) -> Result<(), ErrorReply> {
     if gateway.memory.is_full() {
         return Err(gateway.memory_full());
     }
@@ -487,11 +490,11 @@ pub fn resident_bytes() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use vaylix_proto::text::{Line, parse_line};
-    use vaylix_proto::{Code, Command, Reply};
+    use vaylix_proto::{Code, Command};
 
-    use crate::core::request::admission::{Admission, SessionState, Transaction};
-    use crate::core::request::tests::{call, connection, open};
-    use crate::core::{Caller, ClientContext};
+    use crate::ClientContext;
+    use crate::request::admission::{Admission, SessionState, Transaction};
+    use crate::tests::{call, connection, open};
 
     use super::MemoryLevel::{Full, High, Normal};
     use super::*;
@@ -662,51 +665,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn at_the_limit_nothing_grows_and_everything_else_goes_on() {
-        let dir = tempfile::tempdir().unwrap();
-        let (node, access) = open(dir.path(), 0).await;
-        let gateway = &access.gateway;
-        let mut client = gateway.new_client(connection(1));
-        let lines = "mset a 1 b 1 c 1 d 1 e 1\nexpire a 100\nexpire b 100\nbackup to all.json";
-        for line in lines.lines() {
-            call(gateway, &mut client, command(line)).await.unwrap();
-        }
-        gateway.memory.is_full.store(true, Ordering::Relaxed);
-        let refused = "set a 2\nset new 1 ex 1\nmset a 2\nincr a\ndecr new\nrestore {}\nrestore from all.json\nrestore check from all.json";
-        for line in refused.lines() {
-            let refusal = call(gateway, &mut client, command(line)).await.unwrap_err();
-            assert_eq!(refusal.known_code(), Some(Code::MemoryLimitReached), "{line}");
-        }
-        let allowed = "get a\nexpire a 200\nexpire c 100\npersist a\ngetex b ex 200\ngetex b persist\nrename c f\n\
-                       getdel e\ndelif d lock f 1\ndelif d revision 1\ndel a b\nbackup to more.json\nbackup verify from all.json\nsave\nmaintenance on\n\
-                       maintenance off\nauth any body\nclear";
-        for line in allowed.lines() {
-            let answer = call(gateway, &mut client, command(line)).await;
-            assert!(answer.is_ok(), "{line}: {answer:?}");
-        }
-        let health = call(gateway, &mut client, command("health")).await.unwrap();
-        let Reply::Entries(entries) = health else { panic!("{health:?}") };
-        let field = |name: &str| entries.iter().find(|entry| entry.name == name).unwrap().value.clone();
-        assert_eq!((&*field("memory"), &*field("ready")), (&b"full"[..], &b"true"[..]));
-
-        let refused = access
-            .backups
-            .upload(
-                &mut Caller::new(gateway.clone(), client, [1; 16]),
-                "new.json".into(),
-                crate::IfExists::Refuse,
-            )
-            .await;
-        assert_eq!(refused.unwrap_err().reply.known_code(), Some(Code::MemoryLimitReached));
-        gateway.close().await;
-        node.shutdown().await.unwrap();
-    }
-
-    #[tokio::test]
     async fn a_transaction_that_adds_data_is_refused_whole() {
         let dir = tempfile::tempdir().unwrap();
-        let (node, access) = open(dir.path(), 0).await;
-        let gateway = &access.gateway;
+        let (node, gateway) = &open(dir.path(), 0).await;
         let mut client = gateway.new_client(connection(1));
         call(gateway, &mut client, command("set a 1")).await.unwrap();
         let context = |client: &ClientContext| client.context([1; 16], None, Instant::now()).unwrap();
@@ -735,18 +696,17 @@ mod tests {
             }
         }
         gateway.close().await;
-        node.shutdown().await.unwrap();
+        node.clone().shutdown().await.unwrap();
     }
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     async fn a_process_above_its_limit_refuses_from_the_start() {
         let dir = tempfile::tempdir().unwrap();
-        let (node, access) = open(dir.path(), 1).await;
-        let gateway = &access.gateway;
+        let (node, gateway) = &open(dir.path(), 1).await;
         assert_eq!(gateway.memory_level(), Full);
         gateway.close().await;
-        node.shutdown().await.unwrap();
+        node.clone().shutdown().await.unwrap();
     }
 
     /// What a restore needs is compared with what is left, before any of it is done.
@@ -754,12 +714,11 @@ mod tests {
     #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     async fn a_restore_that_does_not_fit_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (node, access) = open(dir.path(), 1 << 50).await;
-        let gateway = &access.gateway;
+        let (node, gateway) = &open(dir.path(), 1 << 50).await;
         assert_eq!(check_restore(gateway, 1 << 49).await, Ok(()));
         let refusal = check_restore(gateway, 1 << 50).await.unwrap_err();
         assert_eq!(refusal.known_code(), Some(Code::MemoryLimitReached));
         gateway.close().await;
-        node.shutdown().await.unwrap();
+        node.clone().shutdown().await.unwrap();
     }
 }

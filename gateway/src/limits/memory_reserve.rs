@@ -20,8 +20,8 @@ use vaylix_engine::quotas::bytes_of;
 use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, Text};
 
-use crate::core::write::effects::{Effect, Value};
-use crate::core::{Effects, Identity, Policy, errors};
+use crate::write::effects::{Effect, Value};
+use crate::{Effects, Identity, Policy, errors};
 
 /// The reserve is 1/8 of the memory limit, and a share is 1/4 of the reserve.
 const RESERVE_DIVISOR: u64 = 8;
@@ -168,37 +168,24 @@ mod tests {
     use vaylix_engine::op::{Batch, Op};
     use vaylix_engine::sequence::Sequence;
     use vaylix_engine::state::State;
+    use vaylix_policy::record::{ROLE_PREFIX, Role, USER_PREFIX, User, encode};
     use vaylix_proto::{Code, Command, SetOptions};
 
     use super::*;
-    use crate::users::change::plan;
-    use vaylix_policy::Rights;
 
     /// A share is 10,000 bytes.
     const LIMIT_BYTES: u64 = 320_000;
 
     /// Users with one grant each.
     fn policy(grants: &[(&str, &str, &str)]) -> Policy {
-        let mut records = HashMap::new();
-        let decode = |records: &HashMap<String, Vec<u8>>| {
-            Policy::decode(0, records.iter().map(|(key, record)| (&**key, &**record))).unwrap()
-        };
+        let mut records = Vec::new();
         for &(name, permission, pattern) in grants {
-            for command in [
-                Command::CreateUser { user: name.into(), password: Text::new() },
-                Command::CreateRole { role: name.into() },
-                Command::GrantRole { role: name.into(), user: name.into() },
-                Command::GrantPermission {
-                    permission: permission.into(),
-                    pattern: pattern.into(),
-                    role: name.into(),
-                },
-            ] {
-                let edits = plan(&command, "", &decode(&records), &Rights::all()).unwrap();
-                records.extend(edits.into_iter().map(|edit| (edit.key, edit.record.unwrap())));
-            }
+            let user = User { roles: [name.to_owned()].into(), ..User::new(1) };
+            let role = Role { grants: vec![(permission.to_owned(), pattern.to_owned())] };
+            records.push((format!("{USER_PREFIX}{name}"), encode(&user).unwrap()));
+            records.push((format!("{ROLE_PREFIX}{name}"), encode(&role).unwrap()));
         }
-        decode(&records)
+        Policy::decode(0, records.iter().map(|(key, record)| (&**key, &**record))).unwrap()
     }
 
     /// How many of 30 writes of 1,000 bytes are accepted. They cycle through `key_count` keys.

@@ -2,10 +2,10 @@
 
 pub(crate) mod concurrency_limit;
 pub(crate) mod fill;
-pub(crate) mod memory;
+pub mod memory;
 pub(crate) mod memory_available;
 pub(crate) mod memory_reserve;
-pub(crate) mod size_limits;
+pub mod size_limits;
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(crate) const READ_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const REFUSAL_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logins with one API token that the audit log has in full: as many as passwords could cause.
-pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
+pub const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
 
 /// Reads of many keys that are answered for one user at once, off the threads that serve connections. Each
 /// takes memory for one frame; the others wait in order.
@@ -34,7 +34,7 @@ pub(crate) const LONG_READS_AT_ONCE_MAX: usize = 2;
 
 /// Keys that a read may examine on a thread that serves connections: this takes about as long as a batch of point
 /// reads. A larger read starts again on another thread.
-pub(crate) const KEYS_INLINE_MAX: usize = 512;
+pub const KEYS_INLINE_MAX: usize = 512;
 
 /// Slots that one request reserves for the keys that it changes: enough for 32 MiB of them.
 pub(crate) const AUDIT_KEY_EVENTS_MAX: u32 = 1024;

@@ -4,7 +4,7 @@ use vaylix_engine::key::Shown;
 use vaylix_proto::jwt::{BYTES_MAX as JWT_BYTES_MAX, is_jwt};
 use vaylix_proto::{Command, Dump, ErrorReply, Operand};
 
-use crate::core::{Limits, errors};
+use crate::{Limits, errors};
 
 /// The maximum number of conditions and steps of a transaction that is one command.
 const TRANSACTION_ITEMS_MAX: usize = 1024;
@@ -13,7 +13,7 @@ const TRANSACTION_ITEMS_MAX: usize = 1024;
 ///
 /// Names, permission names and patterns count as keys; passwords, paths and addresses as values; a document
 /// sent for restoring or verifying may be as long as a request. The text of PING has no limit of its own.
-pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply> {
+pub fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply> {
     use Command as C;
     let key =
         |text: &str| within(text.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes");
@@ -78,7 +78,7 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
 }
 
 /// Refuses a key or a value that is too long.
-pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
+pub fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
     let key = key.as_ref();
     within(key.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
     if value.len() <= limits.value_bytes_max {
@@ -93,7 +93,7 @@ pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) 
 }
 
 /// Refuses a pattern that is too long, or whose match would not take linear time.
-pub(crate) fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorReply> {
+pub fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorReply> {
     within(pattern.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
     vaylix_rules::limits::check_pattern(pattern).map_err(errors::quota_exceeded)
 }
@@ -108,7 +108,7 @@ fn within(len: usize, max: usize, unit: &str, setting: &str) -> Result<(), Error
 #[cfg(test)]
 mod tests {
     use super::check;
-    use crate::core::settings::Limits;
+    use crate::settings::Limits;
     use bytes::Bytes;
     use vaylix_proto::{Code, Command, Dump, SetOptions, Text};
 

@@ -8,20 +8,22 @@ use vaylix_engine::op::SystemChange;
 use vaylix_policy::record::USER_PREFIX;
 use vaylix_proto::ErrorReply;
 
-use crate::core::execute::proposal_error;
-use crate::core::leases::{self, lost_grants};
-use crate::core::{Attempt, Authority, Draft, Gateway, Policy, errors};
+use crate::execute::proposal_error;
+use crate::leases::{self, lost_grants};
+use crate::{Attempt, Authority, Draft, Gateway, Policy, errors};
 
 /// The new content of one system record.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Edit {
-    pub(crate) key: String,
+pub struct Edit {
+    /// The key of the system record.
+    pub key: String,
     /// The record's new bytes; none removes it.
-    pub(crate) record: Option<Vec<u8>>,
+    pub record: Option<Vec<u8>>,
 }
 
 impl Edit {
-    pub(crate) fn into_change(self) -> SystemChange<'static> {
+    /// The edit as a part of a log entry.
+    pub fn into_change(self) -> SystemChange<'static> {
         let key = self.key.into();
         match self.record {
             Some(record) => SystemChange::Put { key, value: record.into() },
@@ -33,7 +35,7 @@ impl Edit {
 impl Gateway {
     /// Changes the access rules by the edits that `plan` makes from them. They are in force on all connections of this
     /// node when this returns.
-    pub(crate) async fn edit_rules<T>(
+    pub async fn edit_rules<T>(
         &self,
         authority: Authority<'_>,
         plan: impl Fn(&Attempt) -> Result<(T, Vec<Edit>), ErrorReply>,
@@ -76,13 +78,13 @@ impl Gateway {
     }
 
     /// The access rules. Fails on a server without authentication.
-    pub(crate) fn policy_with_users(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
+    pub fn policy_with_users(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
         if self.auth.requires_login { self.policy() } else { Err(errors::without_users()) }
     }
 }
 
 /// The payload of edits that were made from `policy`.
-pub(crate) fn edit_payload(policy: &Policy, edits: Vec<Edit>) -> Payload {
+pub fn edit_payload(policy: &Policy, edits: Vec<Edit>) -> Payload {
     let changes = edits.into_iter().map(Edit::into_change).collect();
     Payload::System { expect_revision: policy.revision(), changes }
 }

@@ -9,26 +9,29 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
 
 use super::AuditedResponse;
-use crate::core::hooks::Requester;
-use crate::core::write::{self, rules};
-use crate::core::{Identity, Listener, RequestContext};
+use crate::hooks::Requester;
+use crate::write::{self, rules};
+use crate::{Identity, Listener, RequestContext};
 
 /// A command that passed the size, login, role and permission checks, with the context of its request. Only
 /// [`Gateway::admit`](crate::Gateway::admit) creates one, and only the gateway executes it.
 pub struct AuthorizedRequest {
     /// Boxed, because a session moves it several times.
-    pub(crate) authorized: Box<AuthorizedCommand>,
-    pub(crate) context: RequestContext,
+    pub authorized: Box<AuthorizedCommand>,
+    /// Records the request when it is answered.
+    pub context: RequestContext,
 }
 
+/// A command, and what it was authorized with.
 #[derive(Clone)]
-pub(crate) struct AuthorizedCommand {
-    pub(crate) command: Command,
+pub struct AuthorizedCommand {
+    /// The command that passed the checks.
+    pub command: Command,
     /// The connection that sent the command.
     pub(crate) caller: u64,
     pub(crate) listener: Listener,
     /// The authenticated user; none only for commands that need no login.
-    pub(crate) identity: Option<Identity>,
+    pub identity: Option<Identity>,
     /// The access revision that the authorization is based on.
     pub(crate) revision: u64,
     pub(crate) kind: ExecutionKind,
@@ -37,7 +40,7 @@ pub(crate) struct AuthorizedCommand {
     /// The number of the write, if the client numbers its writes.
     pub(crate) write: Option<WriteId>,
     /// Bytes that the answer to a transaction may take as the payload of a response.
-    pub(crate) answer_bytes_max: usize,
+    pub answer_bytes_max: usize,
     /// What the write rules demanded at admission.
     pub(crate) needs: rules::Needs,
     /// Why the client makes the change.
@@ -176,7 +179,7 @@ pub enum Admission {
     /// [`Gateway::catch_up`](crate::Gateway::catch_up), then admit the command again.
     AfterCatchUp(DeferredCommand),
     /// Answer. An open transaction must not be executed any more: EXEC answers
-    /// [`errors::transaction_aborted`](crate::core::errors::transaction_aborted).
+    /// [`errors::transaction_aborted`](crate::errors::transaction_aborted).
     Refused(AuditedResponse),
     /// Answer. The transaction has exceeded its time limit and is over.
     Expired(AuditedResponse),

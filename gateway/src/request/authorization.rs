@@ -17,26 +17,26 @@ use super::admission::{
     Transaction,
 };
 use super::operation::OperationRefusal;
-use crate::core::activity::subject::{Subject, first_keys};
-use crate::core::auth::claimed_name;
-use crate::core::auth::session::{self, SessionChoice};
-use crate::core::write::rules::op_of;
-use crate::core::write::turns::Turns;
-use crate::core::{
+use crate::activity::subject::{Subject, first_keys};
+use crate::auth::claimed_name;
+use crate::auth::session::{self, SessionChoice};
+use crate::write::rule_order::RuleOrder;
+use crate::write::rules::op_of;
+use crate::{
     AuditDetails, ClientContext, Effects, Gateway, Keys, Metric, Operation, Policy, RequestContext, errors,
     leases, size_limits,
 };
 
 /// The access rules that this node has applied.
 #[derive(Default)]
-pub(crate) struct AccessRules {
+pub struct AccessRules {
     pub(crate) policy: ArcSwap<Policy>,
     /// The records that `policy` was made from. Locked during a reload, so that its revision only increases.
     loaded_records: Mutex<SystemRecords>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
-    pub(crate) change_lock: tokio::sync::Mutex<()>,
+    pub change_lock: tokio::sync::Mutex<()>,
     /// Orders changes of the rules and the writes that they have made stale.
-    pub(crate) turns: Turns,
+    pub(crate) order: RuleOrder,
     /// The last rules under which this node has ended the leases with keys that their user may not write.
     pub(crate) leases_checked: Mutex<Option<Arc<Policy>>>,
 }
@@ -261,7 +261,7 @@ impl Gateway {
     /// # Errors
     /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on,
     /// `SRV-017` when the permission is gone.
-    pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
+    pub fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
         let policy = self.policy()?;
         if let Some(login) = &mut authorized.identity {
             match self.validate(&policy, login) {
@@ -286,7 +286,7 @@ impl Gateway {
     }
 
     /// The current access rules. Costs two atomic loads while they do not change.
-    pub(crate) fn policy(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
+    pub fn policy(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
         let policy = self.rules.policy.load();
         if policy.revision() == self.reader.access_revision() {
             return Ok(policy);
@@ -297,7 +297,7 @@ impl Gateway {
     }
 
     /// The audited prefixes. Empty while the access rules are unreadable: every request is refused then.
-    pub(crate) fn audited_prefixes(&self) -> AuditedPrefixes {
+    pub fn audited_prefixes(&self) -> AuditedPrefixes {
         self.policy().map(|policy| policy.audited.clone()).unwrap_or_default()
     }
 
@@ -327,7 +327,7 @@ impl Gateway {
     /// # Errors
     /// `SRV-007` without a login, `SRV-033` in maintenance mode, `SRV-037` where only the leader can execute it,
     /// `SRV-017` without the permission, `SRV-101` for uploads above the memory limit.
-    pub(crate) fn check_operation(
+    pub fn check_operation(
         &self,
         client: &mut ClientContext,
         operation: &Operation,

@@ -1,7 +1,7 @@
 //! A request of the control plane, on its way through the gateway.
 //!
 //! A [`Caller`] authorizes, executes and audits one command or operation at a time, and returns its typed
-//! result. The features beside the core, such as keys, locks and backups, take the caller as an argument.
+//! result. The services, such as keys, locks and backups, take the caller as an argument.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +16,13 @@ use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text, api_to
 use super::admission::{Admission, AuthorizedRequest, SessionState};
 use super::operation::OperationRefusal;
 use super::{AuditOperation, AuditedResponse};
-use crate::core::activity::subject::{Subject, first_keys};
-use crate::core::execute::{payload, read_error};
-use crate::core::forwarding::commands::{Execution, Executor, Forwarded};
-use crate::core::latency::RequestClass;
-use crate::core::limits::READ_CONFIRMATION_TIMEOUT;
-use crate::core::watch::Watches;
-use crate::core::{ClientContext, Gateway, Identity, Keys, Listener, Operation, RequestContext, errors};
+use crate::activity::subject::{Subject, first_keys};
+use crate::execute::{payload, read_error};
+use crate::forwarding::commands::{Execution, Executor, Forwarded};
+use crate::latency::RequestClass;
+use crate::limits::READ_CONFIRMATION_TIMEOUT;
+use crate::watch::Watches;
+use crate::{ClientContext, Gateway, Identity, Keys, Listener, Operation, RequestContext, errors};
 
 /// The pause before a read that has found no leader is confirmed again.
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -69,10 +69,11 @@ impl From<CallError> for ErrorReply {
 }
 
 /// The client of one request: authenticated, or about to log in.
+#[expect(missing_docs, reason = "the type of each field says what it is")]
 pub struct Caller {
-    pub(crate) gateway: Gateway,
-    pub(crate) client: ClientContext,
-    pub(crate) request_id: RequestId,
+    pub gateway: Gateway,
+    pub client: ClientContext,
+    pub request_id: RequestId,
     pub(crate) span: Span,
     login_check: LoginCheck,
     /// How long the leader may take for a command; `None` if this node executes the commands.
@@ -323,7 +324,7 @@ impl Caller {
     }
 
     /// Answers a command with the data that `read` returns instead of a reply.
-    pub(crate) fn query<'a, T>(
+    pub fn query<'a, T>(
         &'a mut self,
         command: Command,
         read: impl FnOnce(&Gateway, Identity) -> Result<T, ErrorReply> + Send + 'a,
@@ -336,7 +337,7 @@ impl Caller {
     }
 
     /// Authorizes an operation, executes it with `work`, and audits the result.
-    pub(crate) fn operate<'a, T: Send, F: Future<Output = Result<T, CallError>> + Send>(
+    pub fn operate<'a, T: Send, F: Future<Output = Result<T, CallError>> + Send>(
         &'a mut self,
         operation: Operation,
         work: impl FnOnce(&'a Gateway) -> F + Send + 'a,
@@ -348,12 +349,12 @@ impl Caller {
     }
 
     /// Authorizes an operation without executing it. The audit event marks the dry run.
-    pub(crate) async fn validate(&mut self, operation: Operation) -> Result<(), CallError> {
+    pub async fn validate(&mut self, operation: Operation) -> Result<(), CallError> {
         self.authorize_operation(&operation).await.map(RequestContext::finish_dry_run)
     }
 
     /// Audits the result of an operation, or that its dry run has passed.
-    pub(crate) async fn conclude<T>(
+    pub async fn conclude<T>(
         &self,
         context: RequestContext,
         result: Result<T, ErrorReply>,
@@ -367,10 +368,7 @@ impl Caller {
     }
 
     /// The context of an operation that the client may execute.
-    pub(crate) async fn authorize_operation(
-        &mut self,
-        operation: &Operation,
-    ) -> Result<RequestContext, CallError> {
+    pub async fn authorize_operation(&mut self, operation: &Operation) -> Result<RequestContext, CallError> {
         let audited_as = AuditOperation::Admin(operation.kind);
         let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
         let mut context = context.await?.within(self.span.clone());
@@ -390,7 +388,7 @@ impl Caller {
     }
 
     /// Authorizes an operation that reads `keys`, and reserves audit slots if the keys are audited.
-    pub(crate) async fn authorize_read(
+    pub async fn authorize_read(
         &mut self,
         operation: &Operation,
         keys: Keys<'_>,
@@ -404,7 +402,8 @@ impl Caller {
         }
     }
 
-    pub(crate) async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest, CallError> {
+    /// Admits a command that the service then executes itself.
+    pub async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest, CallError> {
         match self.admit(command).await? {
             Admission::Run(mut admitted) => match admitted.context.reserve_for_reads().await {
                 Ok(()) => Ok(admitted),
@@ -435,10 +434,7 @@ impl Caller {
     }
 
     /// Adds the leader's address to an `SRV-037` for a client of the control plane, or says that an election is overdue.
-    pub(crate) async fn or_leader<T, E: Into<CallError>>(
-        &self,
-        result: Result<T, E>,
-    ) -> Result<T, CallError> {
+    pub async fn or_leader<T, E: Into<CallError>>(&self, result: Result<T, E>) -> Result<T, CallError> {
         let mut result = result.map_err(E::into);
         if let Err(CallError { reply, detail }) = &mut result
             && reply.known_code() == Some(Code::FollowerWriteRejected)
@@ -456,7 +452,8 @@ impl Caller {
         result
     }
 
-    pub(crate) fn logged_in(&self) -> Result<&Identity, ErrorReply> {
+    /// The caller's login, or `SRV-007`.
+    pub fn logged_in(&self) -> Result<&Identity, ErrorReply> {
         self.client.identity().ok_or_else(errors::login_required)
     }
 
@@ -483,7 +480,7 @@ impl Caller {
 
     /// Reads one state, off the threads that serve connections. `read` checks the rights on keys, by the
     /// rules of that state or newer ones.
-    pub(crate) async fn read_state<T: Send + 'static>(
+    pub async fn read_state<T: Send + 'static>(
         &mut self,
         operation: &Operation,
         is_linearizable: bool,
@@ -506,7 +503,7 @@ fn refusal(admission: Admission) -> ErrorReply {
 }
 
 /// Confirms a read, and tries again for a short time while the leader is changing.
-pub(crate) async fn read_across_elections(node: &Node) -> Result<View, ReadError> {
+pub async fn read_across_elections(node: &Node) -> Result<View, ReadError> {
     let begun = tokio::time::Instant::now();
     loop {
         match node.read(Consistency::Linearizable).await {

@@ -12,11 +12,11 @@ use vaylix_proto::request::{Request, RequestId};
 use vaylix_proto::{ErrorReply, Reply, Text};
 
 use super::{AuditOperation, ClientContext, ClientInfo, Entry, RequestContext};
-use crate::core::activity::subject::{Subject, first_keys};
-use crate::core::activity::totals::UserTotals;
-use crate::core::activity::{LARGE_BYTES, Sample, SampleKind};
-use crate::core::latency::RequestClass;
-use crate::core::{Caller, Keys};
+use crate::activity::subject::{Subject, first_keys};
+use crate::activity::totals::UserTotals;
+use crate::activity::{LARGE_BYTES, Sample, SampleKind};
+use crate::latency::RequestClass;
+use crate::{Caller, Keys};
 
 /// Whether a request is in the totals of its user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl ClientContext {
     }
 
     /// Samples a request for these keys if it or its response, which has `bytes` bytes, is large.
-    pub(crate) fn note_size(&self, operation: &'static str, keys: Option<Keys<'_>>, bytes: usize) {
+    pub fn note_size(&self, operation: &'static str, keys: Option<Keys<'_>>, bytes: usize) {
         self.sample_if_large(operation, bytes, || Subject::of(keys));
     }
 
@@ -72,7 +72,7 @@ impl ClientContext {
     }
 
     /// Counts changes that are sent to a watch of this client.
-    pub(crate) fn count_changes(&self, change_count: u64, subject: impl FnOnce() -> Subject) {
+    pub fn count_changes(&self, change_count: u64, subject: impl FnOnce() -> Subject) {
         self.info.recorder.activity.count_changes(&self.totals, self.peer().ip(), change_count, subject);
     }
 }
@@ -97,7 +97,7 @@ impl ClientInfo {
 
 impl RequestContext {
     /// Gives the sample of the request, if it has one, another operation than its audit events have.
-    pub(crate) fn sample_as(&mut self, operation: &'static str) {
+    pub fn sample_as(&mut self, operation: &'static str) {
         if let Some(sample) = self.0.as_mut().and_then(|entry| entry.sample.as_mut()) {
             sample.operation = Text::from_static(operation);
         }
@@ -105,7 +105,7 @@ impl RequestContext {
 
     /// Tells the sample of the request, if it has one, what the request is about.
     #[inline]
-    pub(crate) fn name_subject(&mut self, subject: impl FnOnce() -> Subject) {
+    pub fn name_subject(&mut self, subject: impl FnOnce() -> Subject) {
         if let Some(entry) = &mut self.0
             && let Some(sample) = &mut entry.sample
         {
@@ -198,7 +198,7 @@ impl Caller {
 
 impl Relay<'_> {
     /// Like [`RequestContext::sample_as`].
-    pub(crate) fn sample_as(mut self, operation: &'static str) -> Self {
+    pub fn sample_as(mut self, operation: &'static str) -> Self {
         self.sampled_as = Text::from_static(operation);
         self
     }

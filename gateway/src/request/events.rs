@@ -9,11 +9,11 @@ use vaylix_proto::table::Class;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
 use super::{AuditOperation, ClientInfo, Entry, finish};
-use crate::core::audit::named_keys::NamedKeys;
-use crate::core::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind, may_have_executed};
-use crate::core::convert::now_ms;
-use crate::core::limits::AUDIT_KEY_EVENTS_MAX;
-use crate::core::{Keys, Listener, Metric, errors};
+use crate::audit::named_keys::NamedKeys;
+use crate::audit::{AuditReservation, Event, EventHeader, Log, SuppressionKind, may_have_executed};
+use crate::convert::now_ms;
+use crate::limits::AUDIT_KEY_EVENTS_MAX;
+use crate::{Keys, Listener, Metric, errors};
 
 /// The type of the events for reads of an audited prefix.
 const KEY_READ: &str = "key_read";
@@ -202,7 +202,7 @@ impl Events<'_> {
 
 /// The audit of the keys that a stream follows. A prefix can become audited while the stream is open.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StreamAudit {
+pub struct StreamAudit {
     pub(super) id: RequestId,
     pub(super) operation: AuditOperation,
     /// Whether the audit log has an event for the keys.
@@ -211,7 +211,7 @@ pub(crate) struct StreamAudit {
 
 impl StreamAudit {
     /// Writes an event if these keys are audited now, and were not at the last call.
-    pub(crate) fn update(&mut self, client: &ClientInfo, audited: &AuditedPrefixes, keys: Keys<'_>) {
+    pub fn update(&mut self, client: &ClientInfo, audited: &AuditedPrefixes, keys: Keys<'_>) {
         let was_audited = std::mem::replace(&mut self.is_audited, audited.overlap(keys));
         if self.is_audited && !was_audited {
             let named = NamedKeys::from_iter([keys]);
@@ -255,7 +255,7 @@ impl ClientInfo {
     }
 
     /// Audits a logout. It can follow a login that costs no password hash, so its rate is limited.
-    pub(crate) fn record_logout(&self, id: RequestId) {
+    pub fn record_logout(&self, id: RequestId) {
         let (user, _) = self.names();
         let header = EventHeader { username: user.as_deref(), ..EventHeader::default() };
         if self.recorder.audit.admit_event(SuppressionKind::TokenLogin, &header) {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use vaylix_fairness::{Bucket, Claim, User};
 
 use super::recorder::Recorder;
-use crate::core::{Gateway, Identity, Metric};
+use crate::{Gateway, Identity, Metric};
 
 /// A listener of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,17 +35,17 @@ use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 use self::counting::Counting;
 use self::events::StreamAudit;
 use self::recorder::Recorder;
-use crate::core::activity::Sample;
-use crate::core::activity::totals::UserTotals;
-use crate::core::audit::named_keys::{NamedKeys, changed_by};
-use crate::core::audit::{AuditReservation, SuppressionKind};
-use crate::core::auth::session::SessionView;
-use crate::core::convert::now_ms;
-use crate::core::hooks::Requester;
-use crate::core::latency::RequestClass;
-use crate::core::limits::AUDIT_WAIT_MAX;
-use crate::core::user_limit::Charge;
-use crate::core::{AuditDetails, CallError, Connection, Effects, Identity, Keys, Listener, errors};
+use crate::activity::Sample;
+use crate::activity::totals::UserTotals;
+use crate::audit::named_keys::{NamedKeys, changed_by};
+use crate::audit::{AuditReservation, SuppressionKind};
+use crate::auth::session::SessionView;
+use crate::convert::now_ms;
+use crate::hooks::Requester;
+use crate::latency::RequestClass;
+use crate::limits::AUDIT_WAIT_MAX;
+use crate::user_limit::Charge;
+use crate::{AuditDetails, CallError, Connection, Effects, Identity, Keys, Listener, errors};
 
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
@@ -69,12 +69,12 @@ pub struct ClientContext {
     /// Whether `SRV-017` names the missing permission.
     pub(crate) explained_denials: bool,
     /// The client's reason for its changes, which the key history records.
-    pub(crate) message: Option<Arc<str>>,
+    pub message: Option<Arc<str>>,
     /// See [`Caller::allow_ending_pauses`](crate::Caller::allow_ending_pauses).
     may_end_pauses: bool,
 }
 
-pub(crate) struct ClientInfo {
+pub struct ClientInfo {
     recorder: Arc<Recorder>,
     connection: Connection,
     /// The current login, for the list of sessions and for events of requests that are answered later.
@@ -123,7 +123,7 @@ impl ClientInfo {
         self.terminations.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_watches(&self, watches: usize) {
+    pub fn set_watches(&self, watches: usize) {
         self.watches.store(watches, Ordering::Relaxed);
     }
 
@@ -209,15 +209,18 @@ impl ClientContext {
         self.explained_denials = true;
     }
 
-    pub(crate) fn requester(&self) -> Requester {
+    /// What a write rule learns about this client.
+    pub fn requester(&self) -> Requester {
         Requester { listener: self.listener(), may_end_pauses: self.may_end_pauses }
     }
 
-    pub(crate) fn peer(&self) -> SocketAddr {
+    /// The address of the client.
+    pub fn peer(&self) -> SocketAddr {
         self.info.connection.peer
     }
 
-    pub(crate) fn connection_id(&self) -> u64 {
+    /// The id of the client's connection.
+    pub fn connection_id(&self) -> u64 {
         self.info.connection.id
     }
 
@@ -225,12 +228,13 @@ impl ClientContext {
         self.info.connection.listener
     }
 
-    pub(crate) fn connection(&self) -> Connection {
+    /// The client's connection.
+    pub fn connection(&self) -> Connection {
         self.info.connection
     }
 
     /// The part of the session that administrators can see and terminate.
-    pub(crate) fn info(&self) -> &Arc<ClientInfo> {
+    pub fn info(&self) -> &Arc<ClientInfo> {
         &self.info
     }
 
@@ -244,7 +248,7 @@ impl ClientContext {
     }
 
     /// Fails once an administrator has terminated the session: a stream cannot log in again.
-    pub(crate) fn check_not_terminated(&self) -> Result<(), ErrorReply> {
+    pub fn check_not_terminated(&self) -> Result<(), ErrorReply> {
         if self.info.terminations() == 0 { Ok(()) } else { Err(errors::login_required()) }
     }
 
@@ -257,7 +261,8 @@ impl ClientContext {
         }
     }
 
-    pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
+    /// Replaces the login. The caller must have verified the new one.
+    pub fn set_identity(&mut self, identity: Option<Identity>) {
         if self.totals.name() != identity.as_ref().map_or(ANONYMOUS, |login| login.user()) {
             self.totals = self.info.recorder.activity.totals_of_login(identity.as_ref());
         }
@@ -297,7 +302,7 @@ impl ClientContext {
     }
 
     /// Waits for audit slots, and returns a new context. With `details`, the request is always audited.
-    pub(crate) async fn reserve(
+    pub async fn reserve(
         &self,
         id: RequestId,
         operation: AuditOperation,
@@ -340,7 +345,8 @@ impl ClientContext {
 
 /// The content of an event's field `opcode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AuditOperation {
+#[expect(missing_docs, reason = "each variant names a kind of request")]
+pub enum AuditOperation {
     Command(Opcode),
     Admin(OperationKind),
     RateLimit,
@@ -476,7 +482,7 @@ impl RequestContext {
     }
 
     /// Answers, and measures the time since the request arrived.
-    pub(crate) fn answer(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
+    pub fn answer(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
         let entry = self.0.take();
         let latency = entry.as_ref().map_or(Duration::ZERO, |entry| entry.begun.elapsed());
         let latency_ns = latency.as_nanos().try_into().unwrap_or(u64::MAX);
@@ -497,29 +503,30 @@ impl RequestContext {
     }
 
     /// Answers a request that returns something other than a reply.
-    pub(crate) fn conclude<T>(self, result: Result<T, impl Into<CallError>>) -> Result<T, CallError> {
+    pub fn conclude<T>(self, result: Result<T, impl Into<CallError>>) -> Result<T, CallError> {
         self.conclude_as(Reply::Ok, result.map_err(Into::into))
     }
 
     /// Audits `result` and returns it. The audit log records a success as `reply`.
-    pub(crate) fn conclude_as<T>(self, reply: Reply, result: Result<T, CallError>) -> Result<T, CallError> {
+    pub fn conclude_as<T>(self, reply: Reply, result: Result<T, CallError>) -> Result<T, CallError> {
         drop(self.answer(result.as_ref().map(|_| reply).map_err(|error| error.reply.clone())));
         result
     }
 
-    pub(crate) fn set_audit_details(&mut self, audit_details: Option<AuditDetails>) {
+    /// Sets the type and details of the request's audit event. `None` changes nothing.
+    pub fn set_audit_details(&mut self, audit_details: Option<AuditDetails>) {
         if let (Some(entry), Some(audit_details)) = (&mut self.0, audit_details) {
             entry.audit_details = Some(Box::new(audit_details));
         }
     }
 
     /// Whether the request gets an audit event that names the keys which it changes.
-    pub(crate) fn names_changes(&self) -> bool {
+    pub fn names_changes(&self) -> bool {
         self.0.as_deref().is_some_and(Entry::has_command_event)
     }
 
     /// Names the changed keys in the write's audit event, if any. Changing an `audited` key causes an event.
-    pub(crate) fn name_changes(&mut self, audited: &AuditedPrefixes, effects: &Effects<'_>) {
+    pub fn name_changes(&mut self, audited: &AuditedPrefixes, effects: &Effects<'_>) {
         let Some(entry) = &mut self.0 else { return };
         entry.changes_audited_keys |=
             !audited.is_empty() && effects.iter().filter_map(changed_by).any(|keys| audited.overlap(keys));
@@ -531,7 +538,7 @@ impl RequestContext {
     }
 
     /// Adds the keys that have ended with a lease to the audit event of the request, if it gets one.
-    pub(crate) fn name_ended_keys(&mut self, keys: Vec<Key>) {
+    pub fn name_ended_keys(&mut self, keys: Vec<Key>) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
             entry.keys_mut().get_or_insert_default().set_ended_keys(keys);
         }
@@ -548,11 +555,7 @@ impl RequestContext {
     }
 
     /// Gives the request an event for those of its reads that are `audited`.
-    pub(crate) fn name_reads<'k>(
-        &mut self,
-        audited: &AuditedPrefixes,
-        reads: impl IntoIterator<Item = Keys<'k>>,
-    ) {
+    pub fn name_reads<'k>(&mut self, audited: &AuditedPrefixes, reads: impl IntoIterator<Item = Keys<'k>>) {
         if let Some(entry) = &mut self.0
             && !audited.is_empty()
         {
@@ -572,17 +575,13 @@ impl RequestContext {
     }
 
     /// What the stream that this request opens needs for later events.
-    pub(crate) fn stream_audit(&self) -> StreamAudit {
+    pub fn stream_audit(&self) -> StreamAudit {
         let operation = self.0.as_ref().map_or(AuditOperation::Decode, |entry| entry.operation);
         StreamAudit { id: self.request_id(), operation, is_audited: self.has_audited_reads() }
     }
 
     /// After a permission denial, puts the denied keys first in the audit event.
-    pub(crate) fn name_denial<'k>(
-        &mut self,
-        refusal: Option<&ErrorReply>,
-        keys: impl FnOnce() -> Option<Keys<'k>>,
-    ) {
+    pub fn name_denial<'k>(&mut self, refusal: Option<&ErrorReply>, keys: impl FnOnce() -> Option<Keys<'k>>) {
         if refusal.is_some_and(|refusal| refusal.known_code() == Some(Code::PermissionDenied))
             && let Some(entry) = &mut self.0
             && let Some(keys) = keys()
@@ -614,7 +613,7 @@ impl RequestContext {
     }
 
     /// Marks the audit event of a request that succeeds because what it asks for is already the case.
-    pub(crate) fn mark_unchanged(&mut self) {
+    pub fn mark_unchanged(&mut self) {
         if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
             audit_details.details.push(("changed", Text::from_static("false")));
         }
@@ -686,7 +685,7 @@ impl RequestContext {
     }
 
     /// Waits for the slots of its [audited reads](Self::name_reads).
-    pub(crate) async fn reserve_for_reads(&mut self) -> Result<(), ErrorReply> {
+    pub async fn reserve_for_reads(&mut self) -> Result<(), ErrorReply> {
         // Boxed: every read would have to carry this future along.
         if self.has_audited_reads() { Box::pin(self.reserve_audit_slots()).await } else { Ok(()) }
     }
@@ -834,4 +833,4 @@ impl Drop for AuditedResponse {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

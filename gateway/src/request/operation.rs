@@ -5,39 +5,38 @@
 
 use vaylix_proto::{ErrorReply, OperationKind, Text};
 
-use crate::core::auth::session::SessionChoice;
-use crate::core::{AuditDetails, Keys};
+use crate::auth::session::SessionChoice;
+use crate::{AuditDetails, Keys};
 
 /// What authorization and the audit log have to know of an operation.
-pub(crate) struct Operation {
-    pub(crate) kind: OperationKind,
+pub struct Operation {
+    /// Decides which permission it needs.
+    pub kind: OperationKind,
     /// None for operations that only read.
-    pub(crate) details: Option<AuditDetails>,
+    pub details: Option<AuditDetails>,
     /// The keys that the operation reads; none for every key.
-    pub(crate) pattern: Option<Text>,
+    pub pattern: Option<Text>,
     /// The sessions that the operation ends.
-    pub(crate) sessions: Option<SessionChoice>,
+    pub sessions: Option<SessionChoice>,
     /// The user whose credentials the operation concerns. That user needs no permission.
-    pub(crate) owner: Option<Text>,
+    pub owner: Option<Text>,
     /// Whether the operation only releases locks, which maintenance mode allows.
-    pub(crate) gives_back: bool,
+    pub gives_back: bool,
 }
 
 impl Operation {
-    pub(crate) fn new(kind: OperationKind) -> Self {
+    /// An operation without audit details, keys or an owner.
+    pub fn new(kind: OperationKind) -> Self {
         Self { kind, details: None, pattern: None, sessions: None, owner: None, gives_back: false }
     }
 
-    pub(crate) fn of_user(self, owner: Option<Text>) -> Self {
+    /// Names the user that the operation is about.
+    pub fn of_user(self, owner: Option<Text>) -> Self {
         Self { owner, ..self }
     }
 
     /// An operation with an audit event of its own.
-    pub(crate) fn audited(
-        kind: OperationKind,
-        event: &'static str,
-        details: &[(&'static str, &str)],
-    ) -> Self {
+    pub fn audited(kind: OperationKind, event: &'static str, details: &[(&'static str, &str)]) -> Self {
         Self { details: Some(AuditDetails::new(event, details)), ..Self::new(kind) }
     }
 }

@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use crate::core::activity::Activity;
-use crate::core::audit;
-use crate::core::audit::token_addresses::TokenAddresses;
-use crate::core::audit::token_uses::TokenUses;
-use crate::core::counters::Counters;
-use crate::core::latency::Latencies;
+use crate::activity::Activity;
+use crate::audit;
+use crate::audit::token_addresses::TokenAddresses;
+use crate::audit::token_uses::TokenUses;
+use crate::counters::Counters;
+use crate::latency::Latencies;
 
 /// Takes the audit events and the metrics of requests. It needs no node.
-pub(crate) struct Recorder {
+pub struct Recorder {
     /// Whether the node has peers that can serve its clients while its audit log fails.
     pub(crate) is_clustered: bool,
-    pub(crate) audit: audit::Log,
-    pub(crate) token_uses: TokenUses,
+    pub audit: audit::Log,
+    pub token_uses: TokenUses,
     pub(crate) token_addresses: TokenAddresses,
     pub(crate) counters: Counters,
-    pub(crate) latencies: Latencies,
-    pub(crate) activity: Activity,
+    pub latencies: Latencies,
+    pub activity: Activity,
 }
 
 impl Recorder {

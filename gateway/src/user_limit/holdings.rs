@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use vaylix_engine::state::{Event, History, StateView, lock_of};
 use vaylix_proto::{ErrorReply, Text};
 
-use crate::core::Gateway;
+use crate::Gateway;
 
 /// The holdings that are remembered for one user.
 const HOLDINGS_MAX: usize = 65_536;

@@ -29,7 +29,7 @@ use vaylix_proto::{ErrorReply, Text};
 use self::allowance::Allowance;
 pub use self::exemptions::Work;
 use self::holdings::{Breaks, Holdings};
-use crate::core::{Caller, ClientContext, Gateway, errors};
+use crate::{Caller, ClientContext, Gateway, errors};
 
 /// The users that can be limited at the same time.
 const LIMITS_MAX: usize = 256;
@@ -229,7 +229,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-013` if too many users are limited, `SRV-005` when the server stops.
-    pub(crate) async fn limit_user(
+    pub async fn limit_user(
         &self,
         user: Text,
         per_second: u32,
@@ -256,12 +256,12 @@ impl Gateway {
     }
 
     /// Exempts the holder's checks of a broken lock from a limit that begins later.
-    pub(crate) fn remember_broken_lock(&self, key: &[u8], lease: u64) {
+    pub fn remember_broken_lock(&self, key: &[u8], lease: u64) {
         self.user_limits.breaks.lock().add(key, lease);
     }
 
     /// Ends the limit of a user on this node. Returns whether there was one.
-    pub(crate) fn lift_user_limit(&self, user: &str) -> bool {
+    pub fn lift_user_limit(&self, user: &str) -> bool {
         self.user_limits.change(|by_user| {
             by_user.remove(user).is_some_and(|limit| limit.allowance.lock().end(Instant::now()))
         })

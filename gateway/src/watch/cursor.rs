@@ -16,7 +16,7 @@ use super::batch::BatchReader;
 use super::slot::Slot;
 use super::transfers::{PAGE_TIME_MAX, TransferPermit};
 use super::{FRAME_BYTES, TURN_WORK, token_prefix};
-use crate::core::{Gateway, errors};
+use crate::{Gateway, errors};
 
 /// What a watch does next.
 pub(super) enum Next {

@@ -21,8 +21,8 @@ use super::slot::{Interest, Signal, Slot, Unread};
 use super::transfers::Transfers;
 use super::usage::{Allowance, Usage, bytes_of_watch};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
-use crate::core::auth::api_token;
-use crate::core::{Gateway, Metric, errors};
+use crate::auth::api_token;
+use crate::{Gateway, Metric, errors};
 
 /// How often the hub checks whether watches may go on.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ const BYTES_PER_KEY: usize = 128;
 
 /// The watches of a node.
 #[derive(Default)]
-pub(crate) struct Hub {
+pub struct Hub {
     registry: Mutex<Registry>,
     open: AtomicUsize,
     /// The number of the first event that was not looked up.
@@ -87,7 +87,7 @@ struct Registry {
 }
 
 impl Hub {
-    pub(crate) fn add_client(&self, signal: &Arc<Signal>) -> u64 {
+    pub fn add_client(&self, signal: &Arc<Signal>) -> u64 {
         let mut registry = self.registry.lock();
         registry.last_id += 1;
         let id = registry.last_id;
@@ -95,13 +95,13 @@ impl Hub {
         id
     }
 
-    pub(crate) fn remove_client(&self, id: u64) {
+    pub fn remove_client(&self, id: u64) {
         self.registry.lock().clients.remove(&id);
     }
 
     /// From now on, matching events wake the watch. It reads all earlier events that it needs, so it must look
     /// up its position after this call.
-    pub(crate) fn add(
+    pub fn add(
         &self,
         interest: Interest,
         history: &History,
@@ -120,7 +120,7 @@ impl Hub {
         Ok(slot)
     }
 
-    pub(crate) fn remove(&self, slot: &Slot) {
+    pub fn remove(&self, slot: &Slot) {
         self.transfers.leave(slot);
         let mut registry = self.registry.lock();
         if registry.slots.remove(&slot.interest.span, slot.id) {
@@ -131,9 +131,9 @@ impl Hub {
 
     /// What a watch has to read. Only later marks wake it again, so it must read on until it reaches the end of
     /// the history.
-    pub(crate) fn unread(&self, slot: &Slot) -> Unread {
-        #[cfg(test)]
-        super::tests::count(|costs| costs.turns += 1);
+    pub fn unread(&self, slot: &Slot) -> Unread {
+        #[cfg(any(test, feature = "testing"))]
+        crate::tests::costs::count(|costs| costs.turns += 1);
         slot.unread(self.examined())
     }
 
@@ -142,16 +142,16 @@ impl Hub {
     }
 
     /// The number of watches of each user who has any.
-    pub(crate) fn open_by_user(&self) -> HashMap<Text, usize> {
+    pub fn open_by_user(&self) -> HashMap<Text, usize> {
         self.registry.lock().usage.counts()
     }
 
     /// The number of the first event that was not looked up: every earlier one has marked the watches that it matters to.
-    pub(super) fn examined(&self) -> u64 {
+    pub(crate) fn examined(&self) -> u64 {
         self.examined.load(Ordering::Acquire)
     }
 
-    pub(crate) fn checks(&self) -> u64 {
+    pub fn checks(&self) -> u64 {
         self.checks.load(Ordering::Acquire)
     }
 
@@ -160,7 +160,7 @@ impl Hub {
     }
 
     /// Why no watch can go on, if that is so.
-    pub(crate) fn obstacle(&self) -> Option<ErrorReply> {
+    pub fn obstacle(&self) -> Option<ErrorReply> {
         self.obstacle.lock().clone()
     }
 
@@ -217,8 +217,8 @@ impl Hub {
         events.sort_unstable();
         let slots = self.registry.lock().slots.clone();
         for (slot, events) in slots.search(&events) {
-            #[cfg(test)]
-            super::tests::count(|costs| costs.examined += 1);
+            #[cfg(any(test, feature = "testing"))]
+            crate::tests::costs::count(|costs| costs.examined += 1);
             *work += step_cost + mark_in_span(slot, events);
             end_long_turn(work).await;
         }

@@ -18,9 +18,9 @@ pub(crate) mod hub;
 mod index;
 pub(crate) mod slot;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod transfers;
-pub(crate) mod usage;
+pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -41,14 +41,14 @@ use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
 
 use self::cursor::{Next, WatchCursor};
 use self::slot::{Interest, Signal};
-use crate::core::activity::subject::Subject;
-use crate::core::activity::totals::UserTotals;
-use crate::core::convert::hex;
-use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
-use crate::core::request::events::StreamAudit;
-use crate::core::request::{AuditedResponse, ClientInfo};
-use crate::core::user_limit::Charge;
-use crate::core::{ClientContext, Gateway, Identity, Keys, Metric, Policy, errors};
+use crate::activity::subject::Subject;
+use crate::activity::totals::UserTotals;
+use crate::convert::hex;
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::request::events::StreamAudit;
+use crate::request::{AuditedResponse, ClientInfo};
+use crate::user_limit::Charge;
+use crate::{ClientContext, Gateway, Identity, Keys, Metric, Policy, errors};
 
 pub(crate) use self::hub::Hub;
 
@@ -62,7 +62,7 @@ const FRAME_BYTES: usize = 64 * 1024;
 const EVENTS_AT_ONCE: usize = 256;
 
 /// Keys and events that a task examines before other tasks run, by the cost of their patterns.
-pub(crate) const TURN_WORK: usize = 2048;
+pub const TURN_WORK: usize = 2048;
 
 /// How long a new watch waits for a node that is starting: about one election. After a restart of all nodes, a
 /// refused client would otherwise connect about ten times meanwhile.

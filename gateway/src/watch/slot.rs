@@ -21,7 +21,7 @@ const RANGES_MAX: usize = 16;
 
 /// Wakes the task of a client.
 #[derive(Default)]
-pub(crate) struct Signal {
+pub struct Signal {
     is_set: AtomicBool,
     waker: Mutex<Option<Waker>>,
     /// The tags of the watches that have been woken.
@@ -38,12 +38,12 @@ impl Signal {
     }
 
     /// The tags of the watches that have been woken since the last call. Some may have ended.
-    pub(crate) fn take_woken(&self) -> Vec<i64> {
+    pub fn take_woken(&self) -> Vec<i64> {
         std::mem::take(&mut self.woken.lock())
     }
 
     /// Ready if the signal was set since the last `Ready`.
-    pub(crate) fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
+    pub fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_set.swap(false, Ordering::AcqRel) {
             return Poll::Ready(());
         }
@@ -55,20 +55,23 @@ impl Signal {
 
 /// What a new watch tells the hub. Its keys must not be slices of a larger buffer, which the watch would keep
 /// alive.
-pub(crate) struct Interest {
-    pub(crate) user: Text,
+pub struct Interest {
+    /// The user that the watch is charged to.
+    pub user: Text,
     /// The id of the client's connection.
-    pub(crate) connection: u64,
-    pub(crate) span: Span,
+    pub connection: u64,
+    /// The keys that it watches.
+    pub span: Span,
     /// A pattern that the keys must match too.
-    pub(crate) filter: Option<Text>,
+    pub filter: Option<Text>,
     /// Tells the client which of its watches has been woken.
-    pub(crate) tag: i64,
-    pub(crate) signal: Arc<Signal>,
+    pub tag: i64,
+    /// Wakes the client.
+    pub signal: Arc<Signal>,
 }
 
 /// What the hub knows of a watch.
-pub(crate) struct Slot {
+pub struct Slot {
     pub(super) id: u64,
     pub(super) interest: Interest,
     marks: Mutex<Marks>,
@@ -137,7 +140,7 @@ impl Slot {
 
     /// Drops the marks before `position`, to which the watch has read. An old range that grew would cover a
     /// time in which the watch was idle, and the history may no longer have those events.
-    pub(crate) fn advance(&self, position: u64) {
+    pub fn advance(&self, position: u64) {
         let mut marks = self.marks.lock();
         marks.position = position;
         marks.ranges.retain(|range| range.end > position);
@@ -145,17 +148,17 @@ impl Slot {
 }
 
 /// The events that a watch has to read: those that the hub has marked, and all that it has not examined yet.
-pub(crate) struct Unread {
+pub struct Unread {
     marked: SmallVec<Range<u64>, RANGES_MAX>,
     examined: u64,
     /// The watch had read all matching events up to this revision when the hub met a gap in the history.
-    pub(crate) before_gap: u64,
+    pub before_gap: u64,
 }
 
 impl Unread {
     /// As [`History::read`] of [`EVENTS_AT_ONCE`] events, but skips those that cannot match. `visit` also gets
     /// the number of each event.
-    pub(crate) fn read(
+    pub fn read(
         &self,
         history: &History,
         mut position: u64,
@@ -168,8 +171,8 @@ impl Unread {
             position = position.max(range.start);
             let len = usize::try_from(range.end - position).map_or(left, |len| len.min(left));
             let stretch = history.read(position, len, |event| {
-                #[cfg(test)]
-                super::tests::count(|costs| costs.events_read += 1);
+                #[cfg(any(test, feature = "testing"))]
+                crate::tests::costs::count(|costs| costs.events_read += 1);
                 let has_room = visit(position, event);
                 position += u64::from(has_room);
                 left -= 1;

@@ -1,48 +1,19 @@
 //! What a write costs the watches, in steps. Each test runs on one thread.
 
-use std::cell::Cell;
 use std::time::Instant;
 
 use vaylix_proto::Opcode;
 use vaylix_proto::watch::WatchOptions;
 
 use super::*;
-use crate::core::request::admission::{Admission, SessionState};
-use crate::core::request::tests::{call, connection, open};
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Costs {
-    /// The watches that the hub has examined.
-    pub(crate) examined: usize,
-    /// How often a watch has looked for events.
-    pub(crate) turns: usize,
-    pub(crate) events_read: usize,
-}
-
-thread_local! {
-    static COSTS: Cell<Costs> = Cell::default();
-}
-
-pub(super) fn count(add: impl FnOnce(&mut Costs)) {
-    let mut costs = COSTS.get();
-    add(&mut costs);
-    COSTS.set(costs);
-}
-
-/// The costs since the last call, once the hub has examined all events.
-pub(crate) async fn take_costs(gateway: &Gateway) -> Costs {
-    while gateway.watches.examined() < gateway.reader.history().end().position {
-        tokio::task::yield_now().await;
-    }
-    COSTS.take()
-}
+use crate::request::admission::{Admission, SessionState};
+use crate::tests::{call, connection, open, take_costs};
 
 #[tokio::test]
 async fn a_write_costs_only_the_matching_watches_of_a_connection() {
     const WATCHES: u16 = 1000;
     let dir = tempfile::tempdir().unwrap();
-    let (_node, access) = open(dir.path(), 0).await;
-    let gateway = access.gateway.clone();
+    let (_node, gateway) = open(dir.path(), 0).await;
     let mut client = gateway.new_client(connection(1));
     call(&gateway, &mut client, Command::Incr { key: "first".into() }).await.unwrap();
     let mut watches = gateway.watches(&client);

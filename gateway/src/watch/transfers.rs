@@ -15,7 +15,7 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::Text;
 
 use super::slot::Slot;
-use crate::core::Gateway;
+use crate::Gateway;
 
 /// How long a client may take to read one page of the state.
 pub(super) const PAGE_TIME_MAX: Duration = Duration::from_secs(60);
@@ -149,17 +149,16 @@ mod tests {
     use vaylix_proto::{Command, Opcode};
 
     use super::*;
-    use crate::core::request::admission::{Admission, SessionState};
-    use crate::core::request::tests::{call, open};
-    use crate::core::watch::FRAME_BYTES;
+    use crate::request::admission::{Admission, SessionState};
+    use crate::tests::{call, open};
+    use crate::watch::FRAME_BYTES;
 
     #[tokio::test]
     async fn a_connection_that_stops_reading_leaves_transfers_to_the_others() {
         let dir = tempfile::tempdir().unwrap();
-        let (_node, access) = open(dir.path(), 0).await;
-        let gateway = access.gateway.clone();
+        let (_node, gateway) = open(dir.path(), 0).await;
         let share = gateway.limits().transfers_per_user_max;
-        let connect = |id| gateway.new_client(crate::core::request::tests::connection(id));
+        let connect = |id| gateway.new_client(crate::tests::connection(id));
         let pairs = ["a", "b", "c"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
         call(&gateway, &mut connect(1), Command::MSet { pairs }).await.unwrap();
 
@@ -187,9 +186,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_stops_reading_the_state_loses_its_view_in_time() {
         let dir = tempfile::tempdir().unwrap();
-        let (_node, access) = open(dir.path(), 0).await;
-        let gateway = access.gateway.clone();
-        let mut client = gateway.new_client(crate::core::request::tests::connection(1));
+        let (_node, gateway) = open(dir.path(), 0).await;
+        let mut client = gateway.new_client(crate::tests::connection(1));
         let pairs = ["a", "b", "c"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
         call(&gateway, &mut client, Command::MSet { pairs }).await.unwrap();
         let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };

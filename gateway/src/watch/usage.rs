@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::slot::Interest;
-use crate::core::limits::memory::MemoryLevel;
-use crate::core::{Gateway, errors};
+use crate::limits::memory::MemoryLevel;
+use crate::{Gateway, errors};
 
 /// Memory of a watch besides its keys and patterns: its place in the hub and with its client.
 const WATCH_BYTES: usize = 1024;
@@ -24,7 +24,7 @@ const WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// What the watches of a node may take at present.
 #[derive(Clone, Copy)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     count_per_user: usize,
     bytes: usize,
     bytes_per_user: usize,
@@ -32,7 +32,8 @@ pub(crate) struct Allowance {
     is_shared: bool,
 }
 
-pub(crate) fn allowance(gateway: &Gateway) -> Allowance {
+/// The allowance at the present memory level.
+pub fn allowance(gateway: &Gateway) -> Allowance {
     let memory = &gateway.memory;
     let limit = memory.limit_bytes().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
     let part = if memory.level() == MemoryLevel::Normal { MEMORY_DIVISOR } else { HIGH_MEMORY_DIVISOR };

@@ -10,7 +10,8 @@ use vaylix_proto::Reply;
 
 /// One thing that a write does if its conditions hold.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Effect<'a> {
+#[expect(missing_docs, reason = "a variant is documented where its name is not enough")]
+pub enum Effect<'a> {
     Put(&'a [u8], Value<'a>),
     /// Sets or removes the deadline of a key.
     Expire(&'a [u8]),
@@ -28,7 +29,8 @@ pub(crate) enum Effect<'a> {
 
 /// Where the value of a put comes from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Value<'a> {
+#[expect(missing_docs, reason = "a variant is documented where its name is not enough")]
+pub enum Value<'a> {
     Given(&'a [u8]),
     /// The key keeps its value.
     Kept,
@@ -41,14 +43,16 @@ pub(crate) enum Value<'a> {
 }
 
 /// The keys that an effect may change, besides those of a lease.
-pub(crate) enum Reach<'a> {
+#[expect(missing_docs, reason = "each variant names its keys")]
+pub enum Reach<'a> {
     Nothing,
     Key(&'a [u8]),
     Prefix(&'a str),
 }
 
 impl<'a> Effect<'a> {
-    pub(crate) fn reach(self) -> Reach<'a> {
+    /// The keys that the effect may change.
+    pub fn reach(self) -> Reach<'a> {
         match self {
             Self::Put(key, _) | Self::Expire(key) | Self::Delete(key) => Reach::Key(key),
             Self::DeleteMatching(pattern) => Reach::Prefix(Pattern::new(pattern).literal_prefix()),
@@ -59,7 +63,7 @@ impl<'a> Effect<'a> {
     }
 
     /// Whether it can make the state larger. A longer time to live cannot: locks must be renewed.
-    pub(crate) fn adds_data(self) -> bool {
+    pub fn adds_data(self) -> bool {
         match self {
             Self::Put(_, Value::Given(_) | Value::Kept | Value::Counted)
             | Self::Restore
@@ -73,18 +77,20 @@ impl<'a> Effect<'a> {
 
 /// The effects of one write, in order, of both branches of a transaction.
 #[derive(Debug, Default)]
-pub(crate) struct Effects<'a> {
+pub struct Effects<'a> {
     all: SmallVec<Effect<'a>, 2>,
 }
 
 impl<'a> Effects<'a> {
-    pub(crate) fn of(op: &'a Op<'_>) -> Self {
+    /// The effects of an operation.
+    pub fn of(op: &'a Op<'_>) -> Self {
         let mut effects = Self::default();
         effects.add(op);
         effects
     }
 
-    pub(crate) fn of_etcd(change: &'a Change) -> Self {
+    /// The effects of a change through etcd's API.
+    pub fn of_etcd(change: &'a Change) -> Self {
         let mut effects = Self::default();
         effects.add_etcd(change);
         effects
@@ -108,7 +114,8 @@ impl<'a> Effects<'a> {
         effects
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Effect<'a>> {
+    /// The effects, in the order of the operation.
+    pub fn iter(&self) -> impl Iterator<Item = Effect<'a>> {
         self.all.iter().copied()
     }
 

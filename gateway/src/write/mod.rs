@@ -9,8 +9,8 @@
 
 pub(crate) mod effects;
 pub(crate) mod pipeline;
+pub(crate) mod rule_order;
 pub(crate) mod rules;
-pub(crate) mod turns;
 
 use std::sync::Arc;
 
@@ -22,28 +22,29 @@ use vaylix_engine::state::ApplyError;
 use vaylix_proto::{ErrorReply, Reply, Text, WriteId};
 
 use self::effects::Effects;
-use crate::core::execute::proposal_error;
-use crate::core::hooks::Requester;
-use crate::core::limits::ADMISSIONS_MAX;
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{
-    ClientContext, Gateway, Identity, Listener, Operation, Policy, RequestContext, errors, leases,
-};
+use crate::execute::proposal_error;
+use crate::hooks::Requester;
+use crate::limits::ADMISSIONS_MAX;
+use crate::request::admission::AuthorizedCommand;
+use crate::{ClientContext, Gateway, Identity, Listener, Operation, Policy, RequestContext, errors, leases};
 
 /// What allows a write. It is checked again before each attempt.
-pub(crate) enum Authority<'a> {
+pub enum Authority<'a> {
     /// The node writes for itself.
     Node,
+    /// A command that the gateway has admitted.
     Command(&'a mut AuthorizedCommand),
     /// The commands between `MULTI` and `EXEC`, and the number of the write.
     Transaction(&'a mut [AuthorizedCommand], Option<WriteId>),
+    /// An operation of this client, which is no command.
     Operation(&'a mut ClientContext, &'a Operation),
 }
 
 /// Who writes, under which access rules.
 #[derive(Clone)]
-pub(crate) struct Attempt {
-    pub(crate) policy: Arc<Policy>,
+pub struct Attempt {
+    /// The access rules that the attempt is authorized with.
+    pub policy: Arc<Policy>,
     /// None for the node itself.
     identity: Option<Identity>,
     requester: Requester,
@@ -56,13 +57,15 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    pub(crate) fn identity(&self) -> Result<&Identity, ErrorReply> {
+    /// The login that writes, or `SRV-007` for the node itself.
+    pub fn identity(&self) -> Result<&Identity, ErrorReply> {
         self.identity.as_ref().ok_or_else(errors::login_required)
     }
 }
 
 /// What an attempt proposes.
-pub(crate) enum Draft<'a> {
+pub enum Draft<'a> {
+    /// A payload that does not depend on the state.
     Propose(Payload),
     /// A payload derived from the state. If the state has changed, the reply is `false` and it is redrafted.
     Guarded(Payload),
@@ -86,7 +89,7 @@ impl Draft<'_> {
 
 /// Why a write has no result.
 #[derive(Debug)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// The write was not proposed.
     Refused(ErrorReply),
     /// [`ProposeError::Stale`] says that the rules or the state have changed under every attempt.
@@ -114,7 +117,7 @@ impl Gateway {
     /// is proposed, and the reply is `false`.
     ///
     /// The audit events of `request` name the keys that the write changes.
-    pub(crate) async fn write<'d, T, F>(
+    pub async fn write<'d, T, F>(
         &self,
         mut authority: Authority<'_>,
         mut request: Option<&mut RequestContext>,
@@ -125,9 +128,9 @@ impl Gateway {
     {
         let mut last_revision = None;
         for _ in 0..ADMISSIONS_MAX {
-            let mut turn = None;
+            let mut repetition_guard = None;
             if last_revision.is_some_and(|last| last != self.reader.access_revision()) {
-                turn = Some(Box::pin(self.rules.turns.for_repetition()).await);
+                repetition_guard = Some(Box::pin(self.rules.order.for_repetition()).await);
             }
             let attempt = authority.authorize(self)?;
             let revision = attempt.policy.revision();
@@ -157,10 +160,10 @@ impl Gateway {
                 }
                 _ => None,
             };
-            let _change_turn = if drafted.changes_rules() {
+            let _change_guard = if drafted.changes_rules() {
                 // A repeated change would wait for itself.
-                drop(turn);
-                Box::pin(self.rules.turns.for_change()).await
+                drop(repetition_guard);
+                Box::pin(self.rules.order.for_change()).await
             } else {
                 None
             };
@@ -178,7 +181,7 @@ impl Gateway {
     }
 
     /// [`write`](Self::write) for a payload that is built without waiting.
-    pub(crate) async fn write_payload(
+    pub async fn write_payload(
         &self,
         authority: Authority<'_>,
         request: Option<&mut RequestContext>,

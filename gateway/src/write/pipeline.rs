@@ -14,11 +14,11 @@ use vaylix_consensus::{BoxFuture, Committed, ProposeError};
 
 use super::WriteError;
 use super::rules::op_of;
-use crate::core::execute::answer_write;
-use crate::core::limits::ADMISSIONS_MAX;
-use crate::core::request::AuditedResponse;
-use crate::core::request::admission::AuthorizedRequest;
-use crate::core::{Effects, Gateway};
+use crate::execute::answer_write;
+use crate::limits::ADMISSIONS_MAX;
+use crate::request::AuditedResponse;
+use crate::request::admission::AuthorizedRequest;
+use crate::{Effects, Gateway};
 
 /// A write in flight. Dropping it does not cancel the write.
 #[must_use = "the answer says whether the write happened"]
@@ -120,7 +120,7 @@ impl Gateway {
                 write.settle().await;
             }
 
-            let _turn = self.rules.turns.for_repetition().await;
+            let _guard = self.rules.order.for_repetition().await;
             self.submit_again(&mut pipeline.writes).await;
             if pipeline.oldest().is_stale() {
                 let gateway = self.clone();

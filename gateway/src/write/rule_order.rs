@@ -1,7 +1,7 @@
-//! Changes of the access rules and repeated writes take turns.
+//! Orders changes of the access rules and the writes that are repeated because of them.
 //!
 //! A change makes the writes behind it stale. If the next change were proposed before their repetition, a
-//! series of changes could do so again and again. Safety does not depend on these turns: the state refuses a
+//! series of changes could do so again and again. Safety does not depend on this order: the state refuses a
 //! stale write in any case.
 
 use std::time::Duration;
@@ -12,18 +12,18 @@ use tokio::time::timeout;
 /// How long a change waits for repeated writes. No client may hold up the revocation of its permissions.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Turns are given in the order of the requests. All repetitions that wait for one change share a turn.
+/// A lock that is granted in the order of the requests. All repetitions that wait for one change share it.
 #[derive(Default)]
-pub(crate) struct Turns(RwLock<()>);
+pub(crate) struct RuleOrder(RwLock<()>);
 
-impl Turns {
-    /// Waits for the change in flight, which would make the write stale again. Take the turn before the
+impl RuleOrder {
+    /// Waits for the change in flight, which would make the write stale again. Take the guard before the
     /// authorization, and keep it until the write is answered.
     pub(super) async fn for_repetition(&self) -> RwLockReadGuard<'_, ()> {
         self.0.read().await
     }
 
-    /// Waits for the repetitions in flight. Keep the turn until the change is answered. `None`: they have
+    /// Waits for the repetitions in flight. Keep the guard until the change is answered. `None`: they have
     /// taken too long, and the change is proposed anyway.
     pub(super) async fn for_change(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         timeout(CHANGE_WAIT_MAX, self.0.write()).await.ok()

@@ -4,14 +4,14 @@ use vaylix_engine::op::Op;
 use vaylix_proto::{Command, ErrorReply};
 
 use super::effects::{Effect, Effects, Reach, Value};
-use crate::core::{Gateway, Identity, Listener, Policy, errors, size_limits};
+use crate::{Gateway, Identity, Listener, Policy, errors, size_limits};
 
 /// What an allowed write needs on its way to the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
     /// The write can change a key with history, which records the author.
     pub(crate) author: bool,
-    /// A feature's [rule](crate::core::hooks::WriteRule) has to check the write against the state.
+    /// A service's [rule](crate::hooks::WriteRule) has to check the write against the state.
     pub(crate) state_check: bool,
     /// The write ends a lease, whose keys may be audited.
     pub(crate) keys_of_lease: bool,
@@ -108,7 +108,8 @@ impl Gateway {
         long_key.unwrap_or_else(errors::key_or_value_too_long)
     }
 
-    pub(crate) fn check_sizes(&self, effects: &Effects<'_>) -> Result<(), ErrorReply> {
+    /// Checks the keys and values of a write against the size limits.
+    pub fn check_sizes(&self, effects: &Effects<'_>) -> Result<(), ErrorReply> {
         effects.iter().try_for_each(|effect| match effect {
             Effect::Put(key, Value::Given(value)) => size_limits::check_entry(key, value, self.limits()),
             Effect::Put(key, _) => size_limits::check_entry(key, &[], self.limits()),
@@ -118,7 +119,7 @@ impl Gateway {
 }
 
 /// An operation with the effects of a command; none if the command changes no key and grants no lease.
-pub(crate) fn op_of(command: &Command) -> Option<Op<'_>> {
+pub fn op_of(command: &Command) -> Option<Op<'_>> {
     match command {
         Command::GrantLease { ttl_ms } => Some(Op::GrantLease { ttl_ms: *ttl_ms, owner: "" }),
         Command::Restore(_) => Some(Op::Restore { entries: Vec::new() }),

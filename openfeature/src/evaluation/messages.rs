@@ -7,9 +7,9 @@ use prost::{Message, Oneof};
 use prost_types::Struct;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use vaylix_access::errors::invalid;
 use vaylix_flags::Change;
 use vaylix_proto::ErrorReply;
+use vaylix_services::errors::invalid;
 
 use crate::protobuf::{from_struct, to_struct};
 use crate::rpc::{Codec, with_prefix};

@@ -73,7 +73,7 @@ impl Launcher {
                 format!("the archive reader must reopen {}, which is not a regular file", file.display());
             return Err(io::Error::other(problem));
         }
-        let free_bytes = vaylix_access::free_memory_bytes();
+        let free_bytes = vaylix_services::free_memory_bytes();
         let memory_bytes = free_bytes.map_or(u64::MAX, |free| free - free / SPARED_PART);
         // This release, also after an upgrade has replaced its file.
         let program = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
@@ -134,7 +134,7 @@ pub(crate) fn confine(memory_bytes: u64) -> io::Result<Vec<Kek>> {
         tracing::debug!(%error, "cannot raise the OOM score of this process");
     }
     let check_memory = move || {
-        if vaylix_access::resident_bytes().is_some_and(|resident| resident > memory_bytes) {
+        if vaylix_services::resident_bytes().is_some_and(|resident| resident > memory_bytes) {
             // The exit status says it too.
             drop(writeln!(io::stderr(), "the archive reader reached its memory limit"));
             std::process::exit(OUT_OF_MEMORY);

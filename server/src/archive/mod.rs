@@ -217,7 +217,7 @@ impl Setup {
     pub(crate) fn start(
         &self,
         node: &Node,
-        feature: &vaylix_access::archive::Archive,
+        feature: &vaylix_services::archive::Archive,
     ) -> Result<Option<Archiver>, ServerError> {
         if self.restore.is_some() && self.restored_from.get().is_none() && node.status().last_index > 0 {
             tracing::info!("--restore-from has no effect: this node already has data");

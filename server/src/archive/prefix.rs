@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use vaylix_access::KeyWrite;
-use vaylix_access::archive::{PrefixChoice, PrefixReader};
 use vaylix_engine::dump::{self, DumpError};
 use vaylix_proto::{Code, ErrorReply};
+use vaylix_services::KeyWrite;
+use vaylix_services::archive::{PrefixChoice, PrefixReader};
 
 use super::child::{Launcher, OUTPUT_BYTES_MAX};
 

@@ -1,6 +1,6 @@
 //! `vaylix audit verify`: verifies the hash chain of the audit log.
 
-use vaylix_access::audit::{VerifyError, verify};
+use vaylix_services::audit::{VerifyError, verify};
 
 use super::{line, or_none};
 use crate::error::ServerError;

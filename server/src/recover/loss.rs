@@ -1,8 +1,8 @@
 //! The part of a plan that says what a recovery costs. It states only what a node has reported.
 
-use vaylix_access::Maintenance;
 use vaylix_consensus::recover::plan::{Plan, Survey, running_elsewhere};
 use vaylix_consensus::recover::{AccessSource, Archived, Request};
+use vaylix_services::Maintenance;
 use vaylix_settings::timestamp::{shown_duration, shown_time};
 
 pub(super) fn describe(survey: &Survey, plan: &Plan, now_ms: u64) -> Vec<String> {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use vaylix_access::audit::{self, VerifyError};
 use vaylix_engine::{BackupDir, DataDir, Kek};
+use vaylix_services::audit::{self, VerifyError};
 
 use super::local::LocalNode;
 use super::restart::Program;

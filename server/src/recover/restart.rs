@@ -11,11 +11,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use vaylix_access::{Access, returning_access};
 use vaylix_archive::{origin_of_recovery, shown_time};
 use vaylix_consensus::Node;
 use vaylix_consensus::recover::{Event, Hooks, Outcome, Request};
 use vaylix_engine::{DataDir, replacement};
+use vaylix_services::{Services, returning_access};
 
 use super::needs::Needs;
 use crate::archive::reader::Reader;
@@ -53,10 +53,10 @@ impl Program {
 }
 
 /// Audits what the start of this node has done.
-pub(crate) async fn audit_start(access: &Access, node: &Node) -> Result<(), ServerError> {
+pub(crate) async fn audit_start(services: &Services, node: &Node) -> Result<(), ServerError> {
     let Some(Outcome { request, failure, .. }) = node.recovery_outcome() else { return Ok(()) };
     if let Some(cause) = failure {
-        audit(access, "recovery_abandoned", request, Some(cause)).await;
+        audit(services, "recovery_abandoned", request, Some(cause)).await;
         return Ok(());
     }
 
@@ -64,7 +64,7 @@ pub(crate) async fn audit_start(access: &Access, node: &Node) -> Result<(), Serv
         old = %request.old, new = %request.new,
         "recovery: the former files of this node are in replaced/ until you run `vaylix recover --clean`"
     );
-    audit(access, "cluster_recovered", request, None).await;
+    audit(services, "cluster_recovered", request, None).await;
 
     let dir = node.data_dir().clone();
     let forgotten = tokio::task::spawn_blocking(move || replacement::forget_finished(&dir)).await;
@@ -91,16 +91,16 @@ impl Events {
     }
 
     /// Audits the events of the running node, and returns when it needs a restart.
-    pub(crate) async fn wait_for_restart(&mut self, access: &Access) {
+    pub(crate) async fn wait_for_restart(&mut self, services: &Services) {
         loop {
             match self.receiver.recv().await {
                 Some(Event::Restart) => return,
-                Some(Event::Reserved(request)) => audit(access, "recovery_requested", &request, None).await,
+                Some(Event::Reserved(request)) => audit(services, "recovery_requested", &request, None).await,
                 Some(Event::Abandoned(request, cause)) => {
-                    audit(access, "recovery_abandoned", &request, Some(&cause)).await;
+                    audit(services, "recovery_abandoned", &request, Some(&cause)).await;
                 }
                 Some(Event::Cleaned(folder)) => {
-                    access.maintenance.record_event("recovery_cleaned", &[("folder", &folder)]).await;
+                    services.maintenance.record_event("recovery_cleaned", &[("folder", &folder)]).await;
                 }
                 // A standalone node has no events.
                 None => std::future::pending().await,
@@ -109,7 +109,7 @@ impl Events {
     }
 }
 
-async fn audit(access: &Access, event_type: &str, request: &Request, cause: Option<&str>) {
+async fn audit(services: &Services, event_type: &str, request: &Request, cause: Option<&str>) {
     let old = request.old.to_string();
     let new = request.new.to_string();
     let at = request.at_ms.map(shown_time);
@@ -126,5 +126,5 @@ async fn audit(access: &Access, event_type: &str, request: &Request, cause: Opti
     details.extend(request.folder.as_deref().or(archived.as_deref()).map(|from| ("from", from)));
     details.extend(cause.map(|cause| ("cause", cause)));
     details.sort_unstable();
-    access.maintenance.record_event(event_type, &details).await;
+    services.maintenance.record_event(event_type, &details).await;
 }

@@ -7,9 +7,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tracing::{info, warn};
-use vaylix_access::{
-    Access, Administrator, Authentication, Limits, Lockout, Rate, Secret, ServerInfo, audit,
-};
 use vaylix_consensus::{ClusterConfig, Node};
 use vaylix_controlplane::Setting;
 use vaylix_engine::snapshot::Retention;
@@ -17,6 +14,9 @@ use vaylix_engine::wal::SyncPolicy;
 use vaylix_engine::{BackupDir, Kek};
 use vaylix_proto::Text;
 use vaylix_proto::frame::FRAME_LEN_MAX;
+use vaylix_services::{
+    Administrator, Authentication, Limits, Lockout, Rate, Secret, ServerInfo, Services, audit,
+};
 
 use crate::cluster::{self, Cluster};
 use crate::error::{ServerError, refuse};
@@ -137,7 +137,7 @@ impl Config {
     /// Call this before the administrator is created, so that a crash cannot leave an unknown password.
     fn save_generated_password(&self, node: &Node) -> Result<(), ServerError> {
         let Credentials::Generated(password) = &self.credentials else { return Ok(()) };
-        if vaylix_access::has_configured_administrator(node) {
+        if vaylix_services::has_configured_administrator(node) {
             return Ok(());
         }
         let line = format!("{}\n", password.expose());
@@ -274,7 +274,7 @@ impl Config {
 fn announce(
     config: &Config,
     address: SocketAddr,
-    access: &Access,
+    services: &Services,
     accepts_default_credentials: bool,
     certificate: Option<&vaylix_tls::Certificate>,
 ) {
@@ -292,7 +292,7 @@ fn announce(
         (Credentials::None, _) => {
             warn!("authentication is disabled: every client that can reach {address} has full access");
         }
-        (_, Some(file)) if access.users.is_administrator_created() => {
+        (_, Some(file)) if services.users.is_administrator_created() => {
             info!("the password for the administrator {} is in {}", options.user, file.display());
         }
         (Credentials::Generated(_), None) => {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
-use vaylix_access::{Access, Settings, TokenKey, audit};
 use vaylix_archive::Archiver;
 use vaylix_consensus::{ClusterConfig, Config as NodeConfig, NoPeers, Node, PeerTransport};
 use vaylix_controlplane::Lifecycle;
@@ -18,6 +17,7 @@ use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
 use vaylix_engine::{BackupDir, DataDir};
 use vaylix_proto::Code;
 use vaylix_proto::frame::Compression;
+use vaylix_services::{Services, Settings, TokenKey, audit};
 use vaylix_telemetry::Telemetry;
 use vaylix_tls::{CertReloader, SharedTlsConfig};
 
@@ -116,7 +116,7 @@ struct Bound {
 /// A server whose data plane has answered its last request.
 struct Drained {
     node: Node,
-    access: Arc<Access>,
+    services: Arc<Services>,
     archiver: Option<Archiver>,
     listeners: Listeners,
     /// The error is the reason why the archive has stopped the server.
@@ -251,39 +251,39 @@ impl Bound {
     /// Serves clients on all listeners, until a signal, the archive or a recovery stops the server.
     async fn serve(self, started: Started) -> Result<Drained, ServerError> {
         let Started { node, audit, mut recovery } = started;
-        let access = self.open_access(&node, audit).await?;
-        restart::audit_start(&access, &node).await?;
-        let gateway = &access.gateway;
+        let services = self.open_services(&node, audit).await?;
+        restart::audit_start(&services, &node).await?;
+        let gateway = &services.gateway;
         let tls = self.tls();
         let Self { config, mut signals, shutdown_wait, mut archive, lifecycle, mut listeners, .. } = self;
-        let archiver = archive.start(&node, &access.archive)?;
+        let archiver = archive.start(&node, &services.archive)?;
         let accepts_default_credentials =
-            access.users.accepts_default_credentials().await.map_err(|e| ServerError::Open(e.into()))?;
+            services.users.accepts_default_credentials().await.map_err(|e| ServerError::Open(e.into()))?;
         let certificate = tls.as_ref().map(|tls| tls.borrow().certificate().clone());
         if let Some((source, reloader)) = &self.certificates {
-            access.reports.tls_started(tls::for_status(source, &reloader.current().borrow()));
+            services.reports.tls_started(tls::for_status(source, &reloader.current().borrow()));
         }
         if let Some(cluster) = &config.cluster {
             gateway.share_password_cache(&cluster.secret.for_password_cache());
         }
-        vaylix_controlplane::accept_forwarded(&lifecycle, &access);
+        vaylix_controlplane::accept_forwarded(&lifecycle, &services);
         let mut etcd_listener = Listeners::new(&config.options);
         etcd_listener.start_after_bootstrap(gateway);
         listeners.start_after_bootstrap(gateway);
         self.etcd.serve(
             &mut etcd_listener,
             &config.options,
-            &access,
+            &services,
             (tls.clone(), self.token_key.clone()),
             &self.advertised,
         );
         // After the etcd listener, whose URL delays readiness, and before the log line that the server is ready.
-        lifecycle.serve(Arc::clone(&access));
-        self.openfeature.serve(&mut listeners, &access, tls.clone(), self.token_key);
-        announce(&config, self.address, &access, accepts_default_credentials, certificate.as_ref());
+        lifecycle.serve(Arc::clone(&services));
+        self.openfeature.serve(&mut listeners, &services, tls.clone(), self.token_key);
+        announce(&config, self.address, &services, accepts_default_credentials, certificate.as_ref());
         // The certificate reloader also warns before the certificate expires, for the first time now.
         let reload_task = self.certificates.map(|(source, reloader)| {
-            let reports = access.reports.clone();
+            let reports = services.reports.clone();
             let report = move |result: Result<&vaylix_tls::TlsConfig, _>| {
                 reports.tls_reloaded(result.map(|config| tls::for_status(&source, config)));
             };
@@ -300,7 +300,7 @@ impl Bound {
             ..ListenerSettings::default()
         };
         let stopping_node = node.clone();
-        let auditor = Arc::clone(&access);
+        let auditor = Arc::clone(&services);
         let (end, mut ended) = oneshot::channel();
         let stop = async move {
             let signalled = async {
@@ -339,14 +339,14 @@ impl Bound {
 
         Ok(Drained {
             node,
-            access,
+            services,
             archiver,
             listeners,
             ended: ended.try_recv().unwrap_or(Ok(Ended::Cleanly)),
         })
     }
 
-    async fn open_access(&self, node: &Node, audit: audit::Settings) -> Result<Arc<Access>, ServerError> {
+    async fn open_services(&self, node: &Node, audit: audit::Settings) -> Result<Arc<Services>, ServerError> {
         let Self { config, advertised, cluster_config, .. } = self;
         let backups =
             BackupDir::open_or_create(&config.backup_dir(), node.data_dir()).map_err(ServerError::Storage)?;
@@ -370,10 +370,10 @@ impl Bound {
         };
         let opened = async {
             config.save_generated_password(node)?;
-            Access::open(node.clone(), settings).await.map_err(ServerError::Open)
+            Services::open(node.clone(), settings).await.map_err(ServerError::Open)
         };
-        let access = match opened.await {
-            Ok(access) => access,
+        let services = match opened.await {
+            Ok(services) => services,
             Err(refusal) => {
                 // Without a shutdown, openraft would log its end as an error.
                 shut_down(node.clone()).await?;
@@ -382,10 +382,10 @@ impl Bound {
         };
         let verify_interval = Duration::from_secs(config.options.storage_verify_interval_seconds);
         if !verify_interval.is_zero() {
-            access.maintenance.verify_storage_every(verify_interval);
+            services.maintenance.verify_storage_every(verify_interval);
         }
 
-        Ok(access)
+        Ok(services)
     }
 
     fn tls(&self) -> Option<SharedTlsConfig> {
@@ -400,7 +400,7 @@ impl Drained {
         if let Some(archiver) = self.archiver {
             archiver.stop().await;
         }
-        self.access.gateway.close().await;
+        self.services.gateway.close().await;
         shut_down(self.node).await?;
         let ended = self.ended?;
         info!("stopped");

@@ -19,16 +19,15 @@ use vaylix_engine::dump::access::{first_member, has_access};
 use vaylix_engine::dump::{Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
+use vaylix_gateway::for_services::{
+    Attempt, Authority, AuthorizedCommand, CancelOnDrop, Draft, leases, memory, proposal_error,
+};
+use vaylix_gateway::{CallError, ErrorDetail, errors};
+use vaylix_policy::Policy;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
 use super::operations::RestoreMode;
 use super::{Backups, Scope, document_error, imported_leases};
-use crate::core::execute::proposal_error;
-use crate::core::limits::concurrency_limit::CancelOnDrop;
-use crate::core::limits::memory;
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::request::caller::ErrorDetail;
-use crate::core::{Attempt, Authority, CallError, Draft, Policy, errors, leases};
 use crate::flags::pauses;
 
 /// Selects the concurrency limit and the throttling of work on a backup file.

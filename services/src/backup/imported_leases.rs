@@ -5,10 +5,9 @@ use std::collections::HashMap;
 use vaylix_engine::dump::leases::Leases;
 use vaylix_engine::op::import::{ImportedLease, ImportedLeases};
 use vaylix_engine::state::budget::KEYS_CHANGED_MAX;
+use vaylix_gateway::errors::invalid;
+use vaylix_policy::Policy;
 use vaylix_proto::{Code, ErrorReply, Permission};
-
-use crate::core::Policy;
-use crate::core::errors::invalid;
 
 /// All leases go into one log entry.
 const BYTES_MAX: usize = 32 << 20;

@@ -17,16 +17,14 @@ use vaylix_consensus::{Payload, ReadError, SnapshotError, View};
 use vaylix_engine::backups::BackupDir;
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings, Summary};
 use vaylix_engine::state::StateView;
+use vaylix_gateway::for_services::{
+    Authority, AuthorizedCommand, ConcurrencyLimit, Entries, memory, read_across_elections, read_error,
+};
+use vaylix_gateway::{Gateway, errors};
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
 use crate::configuration::backup::prefixes_of;
 use crate::configuration::quotas::{RestoredSizes, quotas_of};
-use crate::core::entries::Entries;
-use crate::core::execute::read_error;
-use crate::core::limits::memory;
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::request::caller::read_across_elections;
-use crate::core::{Authority, ConcurrencyLimit, Gateway, errors};
 use crate::flags::{Flags, pauses};
 use crate::users::backup::access_of;
 

@@ -8,6 +8,8 @@ use vaylix_consensus::throttle;
 use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck, IfExists};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
+use vaylix_gateway::for_services::{AuditDetails, AuthorizedCommand, Operation, memory};
+use vaylix_gateway::{AuthorizedRequest, CallError, CallFuture, Caller, RequestContext, errors};
 use vaylix_policy::check_not_by_token;
 use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Reply, Text};
 
@@ -16,9 +18,6 @@ use super::{Backups, Scope};
 use crate::configuration::backup::{
     Conflicts, PrefixPlan, check_masked, plan_without_prefixes, restore_prefixes,
 };
-use crate::core::limits::memory;
-use crate::core::request::admission::{AuthorizedCommand, AuthorizedRequest};
-use crate::core::{AuditDetails, CallError, CallFuture, Caller, Operation, RequestContext, errors};
 use crate::users::backup::{AccessChanges, NameChanges};
 use crate::users::change::PolicyUpdate;
 use crate::users::credentials;

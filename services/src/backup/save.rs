@@ -6,12 +6,13 @@ use tokio::sync::mpsc;
 use vaylix_consensus::View;
 use vaylix_engine::backups::ContinueCheck;
 use vaylix_engine::dump::{self, Summary};
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{CallError, CallFuture, Caller, errors};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Text};
 
 use super::files::FileWork;
 use super::operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
 use super::{Backups, Scope};
-use crate::core::{CallError, CallFuture, Caller, Operation, errors};
 
 /// A backup on its way to a client.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl Backups {
         }
         caller.operate(Operation::audited(kind, "backup_save", &details), move |gateway| async move {
             // Not the usual `SRV-016`: clients take that code for a release without this operation.
-            if scope == Scope::Users && !gateway.auth.requires_login {
+            if scope == Scope::Users && !gateway.requires_login() {
                 return Err(errors::invalid("a server without authentication has no users to save").into());
             }
             let view = if accepts_stale { self.stale_view()? } else { self.current_view().await? };

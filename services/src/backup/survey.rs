@@ -11,13 +11,13 @@ use vaylix_engine::dump::prefixes::Quota;
 use vaylix_engine::key::Key;
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::CallError;
 use vaylix_proto::{ErrorReply, Text};
 
 use super::Backups;
 use super::files::FileWork;
 use super::operations::RestoreMode;
 use crate::configuration::quotas::RestoredSizes;
-use crate::core::CallError;
 use crate::flags::pauses;
 
 /// What a dry run reports.

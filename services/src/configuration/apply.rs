@@ -5,15 +5,15 @@ use std::sync::Arc;
 use vaylix_consensus::ProposeError;
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::At;
+use vaylix_gateway::for_services::{
+    Attempt, AuditDetails, Authority, Draft, Effects, Operation, WriteError, size_limits,
+};
+use vaylix_gateway::{CallFuture, Caller, Gateway, Limits, RequestContext, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::plan::{ENTRY_BYTES_MAX, Plan, PlanRequest, PlanSource, Planner, conflict};
 use super::{Configuration, check_key, read_for_write};
-use crate::core::write::WriteError;
-use crate::core::{
-    Attempt, AuditDetails, Authority, CallFuture, Caller, Draft, Effects, Gateway, Identity, Limits,
-    Operation, RequestContext, errors, size_limits,
-};
 use crate::flags::validation;
 
 impl Configuration {
@@ -54,7 +54,7 @@ impl Configuration {
                 PlanSource::Undo { revision, .. } => format!("undo of revision {revision}"),
                 PlanSource::Return(At::Revision(revision)) => format!("return to revision {revision}"),
                 PlanSource::Return(At::Time(time_ms)) => {
-                    format!("return to {}", crate::core::convert::rfc3339(time_ms))
+                    format!("return to {}", vaylix_gateway::convert::rfc3339(time_ms))
                 }
             };
             let prefix = request.prefix.clone();

@@ -9,13 +9,13 @@ use vaylix_engine::prefixes::{
     Bucketing, FlagSet, HistoryLimits, ManagedPrefix, ManagedPrefixes, PrefixRules, RECORD_PREFIX,
 };
 use vaylix_engine::state::StateView;
+use vaylix_gateway::for_services::{Edit, Operation};
+use vaylix_gateway::{Caller, Limits};
 use vaylix_proto::{Code, ErrorReply, OperationKind};
 use vaylix_rules::limits::PREFIXES_MAX;
 
 use super::prefixes::{check, new_rules, too_many_prefixes};
 use super::{edit_settings, quotas};
-use crate::core::rbac::edit::Edit;
-use crate::core::{Caller, Limits, Operation};
 use crate::users::backup::NameChanges;
 
 const KEYS_ONLY_ADVICE: &str = "to restore only the keys, add --keys-only (`keysOnly` in the API)";

@@ -6,12 +6,14 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::{Key, is_binary, text_start};
 use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::convert::rfc3339;
+use vaylix_gateway::errors::invalid;
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{CallFuture, Caller};
+use vaylix_policy::{Identity, Keys};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
 use super::{Configuration, check_key, check_reads_prefix};
-use crate::core::convert::rfc3339;
-use crate::core::errors::invalid;
-use crate::core::{CallFuture, Caller, Identity, Keys, Operation};
 
 /// How far the clock of a client may be ahead of the time of the log.
 const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;

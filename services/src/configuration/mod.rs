@@ -14,11 +14,12 @@ use std::fmt::Display;
 use vaylix_engine::key::Shown;
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::Unavailable;
+use vaylix_gateway::convert::rfc3339;
+use vaylix_gateway::for_services::{Attempt, Authority, Draft, Edit, Operation, edit_payload};
+use vaylix_gateway::{Caller, Gateway, RequestContext};
+use vaylix_policy::Identity;
 use vaylix_proto::{Code, ErrorReply, Permission};
 
-use crate::core::convert::rfc3339;
-use crate::core::rbac::edit::{Edit, edit_payload};
-use crate::core::{Attempt, Authority, Caller, Draft, Gateway, Identity, Operation, RequestContext};
 use crate::flags::Flags;
 
 /// The most keys that an audit event or an error names. Further keys are only counted.

@@ -11,14 +11,15 @@ use vaylix_engine::op::{Guard, KeyWrite};
 use vaylix_engine::prefixes::common_prefix;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::convert::{hex, rfc3339};
+use vaylix_gateway::errors;
+use vaylix_gateway::errors::invalid;
+use vaylix_policy::{Identity, Keys};
 use vaylix_proto::{Code, ErrorReply, Permission};
 
 use super::pauses::{self, Outcome};
 use super::placeholders::{Meaning, Rule};
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
-use crate::core::convert::{hex, rfc3339};
-use crate::core::errors::{self, invalid};
-use crate::core::{Identity, Keys};
 
 /// The limits of a plan from entries or the archive: its changes, and the bytes of their keys and values.
 const ENTRY_CHANGES_MAX: usize = 10_000;

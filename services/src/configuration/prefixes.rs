@@ -6,6 +6,10 @@ use vaylix_engine::prefixes::{
 };
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::{Extent, KeyHistory};
+use vaylix_gateway::errors::invalid;
+use vaylix_gateway::for_services::{Edit, Operation, size_limits};
+use vaylix_gateway::{CallFuture, Caller, Limits, RequestContext, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 use vaylix_rules::limits::{
     ALL_HISTORY_BYTES_MAX, PREFIXES_MAX, check_flag_set_name, check_history, check_secrets,
@@ -14,9 +18,6 @@ use vaylix_rules::secrets::usual_patterns;
 
 use super::quotas::{PrefixUse, sees_usage};
 use super::{Configuration, edit_settings};
-use crate::core::errors::{self, invalid};
-use crate::core::rbac::edit::Edit;
-use crate::core::{CallFuture, Caller, Identity, Limits, Operation, RequestContext, size_limits};
 
 /// The bytes of keys and values that a dry run matches, for all its patterns together.
 const COUNTED_BYTES_MAX: usize = 64 << 20;

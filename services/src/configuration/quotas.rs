@@ -6,13 +6,14 @@ use vaylix_engine::dump::{self, prefixes as saved};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::{Quota, Quotas, RECORD_PREFIX, bytes_of};
 use vaylix_engine::state::{PrefixUsage, StateView};
+use vaylix_gateway::errors::invalid;
+use vaylix_gateway::for_services::{Edit, Operation, size_limits};
+use vaylix_gateway::{CallFuture, Caller, Limits, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 use vaylix_rules::limits::QUOTAS_MAX;
 
 use super::{Configuration, edit_settings};
-use crate::core::errors::{self, invalid};
-use crate::core::rbac::edit::Edit;
-use crate::core::{CallFuture, Caller, Identity, Limits, Operation, size_limits};
 
 /// The usage of a prefix. A key counts for every prefix that it has.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,11 @@ use vaylix_engine::etcd::{Answer, Change, Compare, Operand, Span, Step, Txn};
 use vaylix_engine::key::{Key, end_of};
 use vaylix_engine::op::Relation;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::{CallError, CallFuture, Caller, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, Permission, Text};
 
 use super::{Error, Etcd, LeaderCall};
-use crate::core::{CallError, CallFuture, Caller, Identity, errors};
 
 impl Etcd {
     /// Deletes a key if `expected` holds. Returns whether the key existed; none if the condition fails.

@@ -5,13 +5,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vaylix_engine::etcd::{Answer, Refusal};
+use vaylix_gateway::for_services::{CatchUp, LEADER_TIME_MAX, WireError};
+use vaylix_gateway::{Caller, Format, ForwardedLogin, errors};
 use vaylix_proto::request::RequestId;
 
 use super::{Error, Etcd, LeaderCall, Outcome, leader};
-use crate::core::forwarding::format::{Format, WireError};
-use crate::core::forwarding::login::ForwardedLogin;
-use crate::core::forwarding::{CatchUp, LEADER_TIME_MAX};
-use crate::core::{Caller, errors};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request<'c> {

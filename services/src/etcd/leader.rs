@@ -6,18 +6,17 @@ use bytes::Bytes;
 use vaylix_consensus::{Payload, ProposeError, host};
 use vaylix_engine::etcd::{Answer, Change, Range, Refusal, Step, Txn, Write};
 use vaylix_engine::state::Lease;
+use vaylix_gateway::convert::millis;
+use vaylix_gateway::for_services::{
+    Attempt, AuditDetails, Authority, Effects, Operation, Subject, WriteError, leases, proposal_error,
+    read_error,
+};
+use vaylix_gateway::{Caller, Gateway, RequestContext, errors};
+use vaylix_policy::{Identity, Keys};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission};
 
 use super::rights::{authorize, check_txn, read_keys};
 use super::{Error, LeaderCall, Outcome, conclude, locks};
-use crate::core::activity::subject::Subject;
-use crate::core::convert::millis;
-use crate::core::execute::{proposal_error, read_error};
-use crate::core::write::WriteError;
-use crate::core::{
-    Attempt, AuditDetails, Authority, Caller, Effects, Gateway, Identity, Keys, Operation, RequestContext,
-    errors, leases,
-};
 
 /// Compaction needs the right to write this key. Kubernetes writes the key before each compaction.
 const COMPACTION_KEY: &str = "compact_rev_key";

@@ -11,12 +11,12 @@ use vaylix_consensus::BoxFuture;
 use vaylix_engine::Key;
 use vaylix_engine::etcd::{KeyValue, Range, Sort, Span, Step, Txn};
 use vaylix_engine::state::{ReadBudget, StateView, Strangers, lock_of};
+use vaylix_gateway::for_services::{KEYS_INLINE_MAX, Operation, Subject, leases};
+use vaylix_gateway::{Caller, Gateway, errors};
+use vaylix_policy::{Identity, Keys};
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::{Etcd, Outcome, conclude};
-use crate::core::activity::subject::Subject;
-use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::{Caller, Gateway, Identity, Keys, Operation, errors, leases};
 
 /// The locks for which a [`Contender`] exists on this node.
 #[derive(Default)]

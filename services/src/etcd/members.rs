@@ -7,14 +7,14 @@ use std::time::Duration;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::StateView;
+use vaylix_gateway::Caller;
+use vaylix_gateway::for_services::{
+    Authority, Edit, Operation, PendingWrite, StartWrite, lacks_memory_for_all,
+};
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::forwarding::Request;
 use super::{Error, Etcd, conclude};
-use crate::core::limits::fill::lacks_memory_for_all;
-use crate::core::rbac::edit::Edit;
-use crate::core::start_writes::{PendingWrite, StartWrite};
-use crate::core::{Authority, Caller, Operation};
 
 /// The key of a URL record is this prefix and the name of the node.
 const URL_RECORD_PREFIX: &str = "kv/url/";

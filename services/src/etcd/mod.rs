@@ -28,17 +28,14 @@ use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{self, Exceeded, History, ReadBudget, StateView};
+use vaylix_gateway::for_services::{KEYS_INLINE_MAX, Operation, read_error, subject};
+use vaylix_gateway::{CallError, Caller, Gateway, Relay, RequestClass, RequestContext, errors};
+use vaylix_policy::Keys;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use self::locks::LockScans;
 use self::monitoring::MetricsWriter;
 use self::signed_uses::SignedUses;
-use crate::core::activity::subject;
-use crate::core::execute::read_error;
-use crate::core::latency::RequestClass;
-use crate::core::limits::KEYS_INLINE_MAX;
-use crate::core::request::counting::Relay;
-use crate::core::{CallError, Caller, Gateway, Keys, Operation, RequestContext, errors};
 use crate::status::Reports;
 
 pub use locks::{Contender, Turn};
@@ -56,7 +53,7 @@ pub use vaylix_engine::state::budget::OverBudget;
 
 pub use self::signed_token::LastToken;
 pub use self::watches::{EventId, KeyEvent, Notice, SpanWatches, Subject};
-pub use crate::core::settings::TOKEN_TTL_DEFAULT;
+pub use vaylix_gateway::for_services::TOKEN_TTL_DEFAULT;
 
 /// How long a call waits for a leader, and the pause between its attempts.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -3,11 +3,12 @@
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_engine::FeatureLevel;
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{Caller, errors};
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::range_parts::refusal;
 use super::{Error, Etcd, LEADER_WAIT_MAX, Outcome, conclude};
-use crate::core::{Caller, Operation, errors};
 use crate::status::node_status::NodeReport;
 
 /// Writes the metrics that have etcd's names.

@@ -5,10 +5,11 @@
 
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::state::EtcdError;
+use vaylix_gateway::Caller;
+use vaylix_policy::Keys;
 use vaylix_proto::OperationKind;
 
 use super::{Content, Error, Etcd, KeyValue, Listing, Range, Refusal, Span, Step, Txn, rights};
-use crate::core::{Caller, Keys};
 
 /// A range that was authorized and audited.
 pub struct RangeParts {

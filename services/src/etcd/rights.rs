@@ -1,10 +1,10 @@
 //! Applies the permissions of [`vaylix_policy::etcd`] to requests, including reads of old revisions.
 
 use vaylix_engine::etcd::{Refusal, Span, Step, Txn};
+use vaylix_gateway::{Caller, Gateway, RequestContext};
 pub(super) use vaylix_policy::etcd::{authorize, read_keys};
+use vaylix_policy::{Identity, Keys, Policy};
 use vaylix_proto::{ErrorReply, Permission};
-
-use crate::core::{Caller, Gateway, Identity, Keys, Policy, RequestContext};
 
 /// Whether the user has the permission on all keys of a span. For a range, one grant must cover it.
 pub(crate) fn allows(identity: &Identity, permission: Permission, span: &Span) -> bool {

@@ -13,15 +13,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use vaylix_consensus::BoxFuture;
-use vaylix_policy::Proof;
+use vaylix_gateway::convert::{hex, millis};
+use vaylix_gateway::for_services::{Mac, require_same_credential, split, unhex};
+use vaylix_gateway::{CallFuture, Caller, ClientContext, Connection, TokenKey, errors};
+use vaylix_policy::{Identity, Policy, Proof};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Credential, ErrorReply};
 
 use super::Etcd;
-use crate::core::auth::token::require_same_credential;
-use crate::core::auth::token_key::{Mac, TokenKey, split, unhex};
-use crate::core::convert::{hex, millis};
-use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Policy, errors};
 
 const PREFIX: &str = "vxe_";
 
@@ -42,7 +41,7 @@ impl Etcd {
         password: &'a str,
     ) -> CallFuture<'a, Option<String>> {
         Box::pin(async move {
-            if !self.gateway.auth.requires_login {
+            if !self.gateway.requires_login() {
                 return Ok(None);
             }
             caller.log_in(user, password).await?;
@@ -77,7 +76,7 @@ impl Etcd {
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
             let mut client = self.gateway.new_client(connection);
-            if !self.gateway.auth.requires_login {
+            if !self.gateway.requires_login() {
                 return Ok(client);
             }
             if let Some((user, jwt)) = token.strip_prefix(JWT_PREFIX).and_then(|rest| rest.split_once('_'))

@@ -10,10 +10,12 @@ use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
 use vaylix_consensus::throttle::Throttle;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{Caller, Gateway};
+use vaylix_policy::Keys;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::{Error, Etcd, KeyValue, conclude};
-use crate::core::{Caller, Gateway, Keys, Operation};
 
 /// Stand-ins get the first free ids from here on. `vaylixctl import etcd` recognizes them by their ids.
 const STAND_IN_ID_BASE: u64 = 1 << 61;

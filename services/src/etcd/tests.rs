@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 use vaylix_consensus::{Config, Node};
+use vaylix_gateway::tests::{connection, settings, take_costs};
 
 use super::*;
-use crate::core::request::tests::{connection, settings};
-use crate::core::watch::tests::take_costs;
 
 thread_local! {
     static STEPS: Cell<usize> = const { Cell::new(0) };
@@ -21,7 +20,7 @@ pub(crate) fn count_steps(steps: usize) {
 }
 
 struct Fixture {
-    access: Arc<crate::Access>,
+    services: Arc<crate::Services>,
     _dir: TempDir,
 }
 
@@ -31,17 +30,17 @@ impl Fixture {
         let mut config = Config::new(dir.path());
         config.wal.sync = vaylix_engine::wal::SyncPolicy::Flush;
         let node = Node::start(config).await.unwrap();
-        let access = crate::Access::open(node.clone(), settings(&node, dir.path())).await.unwrap();
-        Self { access, _dir: dir }
+        let services = crate::Services::open(node.clone(), settings(&node, dir.path())).await.unwrap();
+        Self { services, _dir: dir }
     }
 
     fn caller(&self) -> Caller {
-        Caller::new(self.access.gateway.clone(), self.access.gateway.new_client(connection(1)), [1; 16])
+        Caller::new(self.services.gateway.clone(), self.services.gateway.new_client(connection(1)), [1; 16])
     }
 
     /// Returns the revision.
     async fn change(&self, change: Change) -> u64 {
-        self.access.etcd.call(&mut self.caller(), &LeaderCall::Change(change)).await.unwrap().1
+        self.services.etcd.call(&mut self.caller(), &LeaderCall::Change(change)).await.unwrap().1
     }
 
     async fn put(&self, key: &str, lease: u64) -> u64 {
@@ -62,12 +61,12 @@ impl Fixture {
     async fn contend(&self, number: u64) -> Contender {
         self.change(Change::Grant { id: LEASES + number, ttl_ms: 3_600_000 }).await;
         let created = self.put(&key_of(number), LEASES + number).await;
-        self.access.etcd.contender(key_of(number).into(), created)
+        self.services.etcd.contender(key_of(number).into(), created)
     }
 
     /// The key that a contender waits for.
     async fn awaited(&self, contender: &Contender) -> Option<String> {
-        match self.access.etcd.turn(&mut self.caller(), contender).await.unwrap().0 {
+        match self.services.etcd.turn(&mut self.caller(), contender).await.unwrap().0 {
             Turn::Holds(_) => None,
             Turn::Behind(key) => Some(key.to_string()),
             Turn::Gone => panic!("the key is gone"),
@@ -108,7 +107,7 @@ fn events_of(notice: &Notice) -> (i64, Vec<u64>) {
 async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream() {
     const WATCHES: i64 = 1000;
     let fixture = Fixture::open().await;
-    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
     for id in 0..WATCHES {
         watches.create(id, Subject { span: one(&format!("k/{id}")), ..Subject::default() }).await.unwrap();
         assert!(watches.next().unwrap().is_empty());
@@ -123,14 +122,14 @@ async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream
     watches.request_progress();
     let both = notices(&mut watches, 2).await;
     assert!(matches!(both[..], [Notice::Events { id: 7, .. }, Notice::Progress(at)] if at == revision));
-    fixture.access.gateway.close().await;
+    fixture.services.gateway.close().await;
 }
 
 #[tokio::test]
 async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
     const WATCHES: i64 = 1000;
     let fixture = Fixture::open().await;
-    let gateway = &fixture.access.gateway;
+    let gateway = &fixture.services.gateway;
     let key = |start: &[u8], id: i64| Bytes::from([start, &id.to_be_bytes()].concat());
     let span_of = |id: i64| match id % 5 {
         0 => Span { key: key(b"\xfe", id), end: Bytes::new() },
@@ -140,7 +139,7 @@ async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
         3 => Span { key: key(b"a", id), end: key(b"z", WATCHES - id) },
         _ => Span { key: key(b"\xff", id), ..Span::all() },
     };
-    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
     for id in 0..WATCHES {
         watches.create(id, Subject { span: span_of(id), ..Subject::default() }).await.unwrap();
         assert!(watches.next().unwrap().is_empty());
@@ -165,7 +164,7 @@ async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
 #[tokio::test]
 async fn a_watch_that_is_far_behind_gets_all_its_events_and_can_then_be_idle() {
     let fixture = Fixture::open().await;
-    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
     watches.create(0, Subject { span: one("watched"), ..Subject::default() }).await.unwrap();
     assert!(watches.next().unwrap().is_empty());
     let mut revisions = Vec::new();
@@ -176,24 +175,24 @@ async fn a_watch_that_is_far_behind_gets_all_its_events_and_can_then_be_idle() {
     }
     assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, revisions));
 
-    let history = fixture.access.gateway.reader.history();
+    let history = fixture.services.gateway.reader.history();
     history.set_bytes_max(2048);
     let idle_since = fixture.put("other", 0).await;
     while history.extent().floor <= idle_since {
         fixture.put("other", 0).await;
     }
     let revision = fixture.put("watched", 0).await;
-    take_costs(&fixture.access.gateway).await;
+    take_costs(&fixture.services.gateway).await;
     assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, vec![revision]));
-    fixture.access.gateway.close().await;
+    fixture.services.gateway.close().await;
 }
 
 #[tokio::test]
 async fn an_idle_watch_outlives_the_history_and_reports_the_present_revision() {
     let fixture = Fixture::open().await;
-    let history = fixture.access.gateway.reader.history();
+    let history = fixture.services.gateway.reader.history();
     history.set_bytes_max(2048);
-    let mut watches = fixture.access.etcd.watches(fixture.caller(), false);
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
     let span = Span { key: Bytes::from_static(b"\xff"), ..Span::all() };
     let mut present = 0;
     let created = watches.create(0, Subject { span, notifies: true, ..Subject::default() }).await.unwrap();
@@ -211,7 +210,7 @@ async fn an_idle_watch_outlives_the_history_and_reports_the_present_revision() {
     }
     let revision = fixture.put_bytes(Bytes::from_static(b"\xff\xff"), 0).await;
     assert_eq!(events_of(&notices(&mut watches, 1).await[0]), (0, vec![revision]));
-    fixture.access.gateway.close().await;
+    fixture.services.gateway.close().await;
 }
 
 #[tokio::test]
@@ -227,10 +226,13 @@ async fn the_waiters_for_a_lock_get_it_in_order_after_two_scans() {
     for (number, contender) in (0..).zip(contenders) {
         assert_eq!(fixture.awaited(&contender).await, None);
         fixture.delete(&key_of(number)).await;
-        assert_eq!(fixture.access.etcd.turn(&mut fixture.caller(), &contender).await.unwrap().0, Turn::Gone);
+        assert_eq!(
+            fixture.services.etcd.turn(&mut fixture.caller(), &contender).await.unwrap().0,
+            Turn::Gone
+        );
     }
     assert!((50..60).contains(&STEPS.get()), "{}", STEPS.get());
-    fixture.access.gateway.close().await;
+    fixture.services.gateway.close().await;
 }
 
 #[tokio::test]
@@ -250,5 +252,5 @@ async fn any_older_key_below_the_name_holds_a_lock_up_also_a_contender_that_has_
     assert_eq!(fixture.awaited(&second).await, None);
     fixture.delete(&key_of(1)).await;
     assert_eq!(fixture.awaited(&third).await.as_deref(), Some("lock/new"));
-    fixture.access.gateway.close().await;
+    fixture.services.gateway.close().await;
 }

@@ -1,5 +1,5 @@
 //! The watches of one etcd stream. A watch is a position in the history: it sends no state, and ends at a
-//! gap. The [hub](crate::core::watch::hub) wakes a watch when a key in its span changes.
+//! gap. The hub wakes a watch when a key in its span changes.
 //!
 //! - **A notice has whole revisions**, and each watch gets them in order.
 //! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that
@@ -17,15 +17,15 @@ use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::etcd::{KeyValue, Span};
 use vaylix_engine::state::{Entry, Event, History};
+use vaylix_gateway::for_services::{
+    Interest, Operation, Signal, Slot, StreamAudit, TURN_WORK, subject, usage,
+};
+use vaylix_gateway::{Caller, Gateway, Metric, errors};
+use vaylix_policy::Keys;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{self, allows};
 use super::{Change, Error, Etcd, LeaderCall, conclude};
-use crate::core::activity;
-use crate::core::request::events::StreamAudit;
-use crate::core::watch::slot::{Interest, Signal, Slot};
-use crate::core::watch::{TURN_WORK, usage};
-use crate::core::{Caller, Gateway, Keys, Metric, Operation, errors};
 
 /// The most watches of one stream. Go's client puts all watches of a program on one stream.
 const WATCHES_MAX: usize = 10_000;
@@ -514,8 +514,8 @@ impl SpanWatches {
 }
 
 /// How samples name the keys of a watch.
-fn sampled(span: &Span) -> activity::subject::Subject {
-    activity::subject::Subject::of(Some(Keys::Span(span)))
+fn sampled(span: &Span) -> subject::Subject {
+    subject::Subject::of(Some(Keys::Span(span)))
 }
 
 impl Drop for SpanWatches {

@@ -15,14 +15,13 @@ use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use vaylix_consensus::BoxFuture;
 use vaylix_flags::Change;
-use vaylix_policy::{JwtProof, Proof};
+use vaylix_gateway::convert::hex;
+use vaylix_gateway::for_services::{digest, split, unhex};
+use vaylix_gateway::{CallFuture, Caller, ClientContext, Connection, Metric, TokenKey, errors};
+use vaylix_policy::{Identity, JwtProof, Policy, Proof};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, RequestId};
 
 use super::{FlagStream, Flags, Snapshot};
-use crate::core::auth::api_token::digest;
-use crate::core::auth::token_key::{TokenKey, split, unhex};
-use crate::core::convert::hex;
-use crate::core::{CallFuture, Caller, ClientContext, Connection, Identity, Metric, Policy, errors};
 
 const JWT_TICKET_PREFIX: &str = "vxf_";
 

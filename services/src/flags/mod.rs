@@ -26,15 +26,14 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use vaylix_engine::prefixes::ManagedPrefix;
 use vaylix_flags::{Context, Evaluation, Failure};
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::errors::invalid;
+use vaylix_gateway::for_services::{ConcurrencyLimit, Operation, StreamAudit, Subject, comma_list};
+use vaylix_gateway::{CallFuture, Caller, Gateway, Metric, errors};
+use vaylix_policy::{Identity, Keys, Policy};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
 
 use self::sets::FlagSets;
-use crate::core::activity::subject::Subject;
-use crate::core::convert::now_ms;
-use crate::core::entries::comma_list;
-use crate::core::errors::{self, invalid};
-use crate::core::request::events::StreamAudit;
-use crate::core::{CallFuture, Caller, ConcurrencyLimit, Gateway, Identity, Keys, Metric, Operation, Policy};
 
 pub use self::events::{FlagEvent, FlagEvents};
 pub use self::sets::Snapshot;

@@ -14,13 +14,12 @@ use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_flags::{EVALUATORS, Flag};
+use vaylix_gateway::for_services::{Effect, Effects, Reach};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, Reply};
 
 use super::compiled::Source;
 use super::{Flags, SetName};
-use crate::core::Effects;
-use crate::core::write::effects::{Effect, Reach};
 
 /// Refuses (`SRV-110`) a write that would end an operator's pause in a set, at once or by an expiry or a lease. Blocks.
 pub(super) fn check(

@@ -11,12 +11,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vaylix_consensus::BoxFuture;
 use vaylix_flags::FlagSet;
+use vaylix_gateway::{Metric, errors};
 use vaylix_proto::ErrorReply;
 
 use super::compiled::{Compiled, Source, bucketing_of};
 use super::cost::Cost;
 use super::{Flags, SetName};
-use crate::core::{Metric, errors};
 
 /// How often sets with streams are compared with the state. [`ALL_EVERY`] applies to all sets.
 const STREAMED_EVERY: Duration = Duration::from_millis(20);

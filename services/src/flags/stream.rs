@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 use vaylix_consensus::BoxFuture;
+use vaylix_gateway::for_services::{StreamAudit, Subject};
+use vaylix_gateway::{CallFuture, Caller, Metric, errors};
+use vaylix_policy::Keys;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::{Flags, SetName, Snapshot, check_permission};
-use crate::core::activity::subject::Subject;
-use crate::core::request::events::StreamAudit;
-use crate::core::{CallFuture, Caller, Keys, Metric, errors};
 
 /// The versions of a flag set. [`Flags::run`] must be running to deliver them.
 pub struct FlagStream {

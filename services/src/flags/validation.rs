@@ -17,14 +17,13 @@ use vaylix_engine::op::{Guard, Op};
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::{Entry, KeyRecord, SWITCH_BYTES_MAX, StateView};
 use vaylix_flags::EVALUATORS;
+use vaylix_gateway::for_services::{Effect, Effects, Reach, Requester, Value, WriteRule};
+use vaylix_gateway::{Listener, errors};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, WriteId};
 
 use super::compiled::{Compiled, Source};
 use super::{Flags, SetName, pauses, ways};
-use crate::core::hooks::{Requester, WriteRule};
-use crate::core::write::effects::{Effect, Reach, Value};
-use crate::core::{Effects, Listener, errors};
 
 /// Refuses an invalid value in a flag set (`SRV-110`).
 pub(crate) fn check_values(prefixes: &ManagedPrefixes, effects: &Effects<'_>) -> Result<(), ErrorReply> {

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use vaylix_engine::etcd::{Change, Step, Txn, Write};
 use vaylix_engine::op::Op;
 use vaylix_engine::prefixes::ManagedPrefixes;
+use vaylix_gateway::for_services::Effects;
 use vaylix_proto::{Code, ErrorReply};
 
 use super::SetName;
 use super::validation::changed_sets;
-use crate::core::Effects;
 
 /// Nested transactions of one write that change flags under a condition on other keys. Each doubles the ways.
 const OPEN_CONDITIONS_MAX: usize = 4;

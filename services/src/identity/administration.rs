@@ -3,15 +3,16 @@
 use std::path::Path;
 
 use vaylix_engine::dump::identity::{Issuer, KeySource, Login, NoOwner, Rule, Target};
+use vaylix_gateway::convert::{hex, now_ms};
+use vaylix_gateway::for_services::{Operation, comma_list};
+use vaylix_gateway::{CallFuture, Caller, errors};
+use vaylix_policy::{Identity, Policy};
 use vaylix_proto::{ErrorReply, OperationKind, Reply, Text};
 use vaylix_rules::limits::RULES_MAX;
 
 use super::provider::{self, URL_BYTES_MAX};
 use super::rotation::FetchStatus;
 use super::{Issuers, keys};
-use crate::core::convert::{hex, now_ms};
-use crate::core::entries::comma_list;
-use crate::core::{CallFuture, Caller, Identity, Operation, Policy, errors};
 use crate::users::change::{PolicyUpdate, check_name};
 use crate::users::credentials::change_rules;
 

@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use arc_swap::Guard;
 use vaylix_engine::dump::identity::{Rule, Target, claims};
+use vaylix_gateway::for_services::{Operation, Rejection};
+use vaylix_gateway::{CallFuture, Caller};
+use vaylix_policy::Policy;
 use vaylix_proto::{OperationKind, jwt};
 
 use super::Issuers;
@@ -11,8 +14,6 @@ use super::matching::{self, Mismatch};
 use super::people::{self, Admitted};
 use super::sign_on::verify_id_token;
 use super::verification::{self, NO_RULE, Purpose, Unverified, Verified, WRONG_AUDIENCE};
-use crate::core::auth::jwt::Rejection;
-use crate::core::{CallFuture, Caller, Operation, Policy};
 
 /// Rules that do not match and are listed.
 const MISMATCHES_LISTED_MAX: usize = 100;

@@ -6,8 +6,7 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
 use serde_json::Value;
 use vaylix_engine::dump::identity::{Key, KeyMaterial};
-
-use crate::core::auth::api_token::digest;
+use vaylix_gateway::for_services::digest;
 
 const KEYS_MAX: usize = 64;
 pub(super) const KID_BYTES_MAX: usize = 256;

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use vaylix_gateway::for_services::{Attempt, Authority, CatchUp, WireError};
+use vaylix_gateway::{Format, Listener, errors};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{ErrorReply, Text};
 
 use super::Issuers;
 use super::sign_on::{Redemption, SignedOn};
-use crate::core::forwarding::CatchUp;
-use crate::core::forwarding::format::{Format, WireError};
-use crate::core::{Attempt, Authority, Listener, errors};
 use crate::users::change::PolicyUpdate;
 
 /// Longer than the leader waits for a fetch of keys.

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 use vaylix_engine::dump::identity::{NoOwner, Rule, Target, claims};
+use vaylix_policy::Policy;
 use vaylix_proto::Text;
 use vaylix_proto::api_token::redact;
 
 use super::verification::Verified;
-use crate::core::Policy;
 
 /// The characters of a claim that a message quotes.
 const QUOTED_CHARS_MAX: usize = 200;

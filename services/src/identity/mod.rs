@@ -42,6 +42,8 @@ use arc_swap::Guard;
 use tokio::sync::Semaphore;
 pub use vaylix_engine::dump::identity::{Issuer, KeySource, Rule, Target};
 use vaylix_fairness::{Buckets, Rate, Rooms};
+use vaylix_gateway::for_services::{Accepted, Rejection, confirm_rules};
+use vaylix_gateway::{Gateway, errors};
 use vaylix_proto::ErrorReply;
 
 pub use self::administration::IssuerSettings;
@@ -49,9 +51,6 @@ pub use self::explanation::Explanation;
 pub use self::rotation::FetchStatus;
 use self::rotation::Fetches;
 pub use self::sign_on::{BegunLogin, Redemption, SignedOn};
-use crate::core::auth::confirmation::confirm_rules;
-use crate::core::auth::jwt::{Accepted, Rejection};
-use crate::core::{Gateway, errors};
 use crate::users::Users;
 
 /// How fast one address may begin and finish logins. An office may be behind one address.

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vaylix_gateway::Gateway;
 use vaylix_proto::Text;
-
-use crate::core::Gateway;
 
 /// How often a node looks for a change of the access rules.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

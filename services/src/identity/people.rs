@@ -3,18 +3,16 @@
 use std::collections::BTreeSet;
 
 use vaylix_engine::dump::identity::{Issuer, Rule, Target, claims};
+use vaylix_gateway::for_services::{Rejection, digest, session};
+use vaylix_gateway::{CallFuture, Caller, Secret, SessionChoice};
 use vaylix_policy::record::{Person, Token, User};
+use vaylix_policy::{Identity, Policy};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::leader::{Request, Response};
 use super::sign_on::SignedOn;
 use super::verification::{NO_RULE, Verified};
 use super::{Issuers, matching};
-use crate::core::auth::api_token::digest;
-use crate::core::auth::jwt::Rejection;
-use crate::core::auth::secret::Secret;
-use crate::core::auth::session::{self, SessionChoice};
-use crate::core::{CallFuture, Caller, Identity, Policy};
 use crate::users::change::{API_TOKENS_PER_USER_MAX, PolicyUpdate, check_user_name};
 
 const PEOPLE_MAX: usize = 10_000;
@@ -304,7 +302,7 @@ impl Issuers {
     async fn revoke(&self, ids: Vec<String>) -> Result<usize, ErrorReply> {
         match self.ask_leader(Request::Revoke(ids)).await? {
             Response::Revoked(count) => Ok(count),
-            _ => Err(crate::core::errors::unavailable()),
+            _ => Err(vaylix_gateway::errors::unavailable()),
         }
     }
 }

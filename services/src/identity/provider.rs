@@ -11,12 +11,12 @@ use serde_json::Value;
 use url::{Url, form_urlencoded};
 use vaylix_consensus::host;
 use vaylix_engine::dump::identity::{Issuer, KeySource, Login};
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::Rejection;
 use vaylix_outbound::Proxies;
 use vaylix_tls::ClientFiles;
 
 use super::keys;
-use crate::core::auth::jwt::Rejection;
-use crate::core::convert::now_ms;
 
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;

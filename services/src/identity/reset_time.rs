@@ -6,15 +6,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use vaylix_consensus::NodeId;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::{LEADER_TIME_MAX, WireError};
+use vaylix_gateway::{Format, Gateway};
 use vaylix_proto::ErrorReply;
 
 use super::Issuers;
 use super::leader::{Request, Response};
 use super::verification::LEEWAY_SECONDS;
-use crate::core::Gateway;
-use crate::core::convert::now_ms;
-use crate::core::forwarding::LEADER_TIME_MAX;
-use crate::core::forwarding::format::{Format, WireError};
 
 /// How long a silent member can delay a reset.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);

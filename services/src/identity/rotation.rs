@@ -9,16 +9,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::dump::identity::{Issuer, KeySource};
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::{Rejection, comma_list, digest};
 use vaylix_proto::Text;
 
 use super::keys::KID_BYTES_MAX;
 use super::leader::Request;
 use super::verification::{UNKNOWN_KEY, Unverified};
 use super::{Issuers, provider};
-use crate::core::auth::api_token::digest;
-use crate::core::auth::jwt::Rejection;
-use crate::core::convert::now_ms;
-use crate::core::entries::comma_list;
 
 const FETCH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 

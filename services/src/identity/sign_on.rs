@@ -11,6 +11,9 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 use vaylix_engine::dump::identity::{Issuer, Login};
 use vaylix_fairness::{User, network};
+use vaylix_gateway::for_services::{AuditDetails, AuditOperation, Rejection, api_token, comma_list};
+use vaylix_gateway::{CallFuture, Caller, Connection, Metric, errors};
+use vaylix_policy::Policy;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Credential, ErrorReply, Opcode, Text};
 
@@ -18,11 +21,6 @@ use super::leader::{Request, Response};
 use super::provider::{self, URL_BYTES_MAX};
 use super::verification::{self, Purpose, Verified};
 use super::{Issuers, people};
-use crate::core::auth::api_token;
-use crate::core::auth::jwt::Rejection;
-use crate::core::entries::comma_list;
-use crate::core::request::AuditOperation;
-use crate::core::{AuditDetails, CallFuture, Caller, Connection, Metric, Policy, errors};
 use crate::users::change::PolicyUpdate;
 
 /// Entra's codes have about 2 kB.

@@ -7,16 +7,15 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::{Value, json};
 use vaylix_engine::dump::access::Access;
 use vaylix_engine::dump::identity::{Issuer, Login, Rule, Target};
-use vaylix_policy::Proof;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::api_token;
 use vaylix_policy::record::{Person, User};
+use vaylix_policy::{Policy, Proof};
 
 use super::administration::{IssuerSettings, put_issuer, put_rule};
 use super::explanation::explain;
 use super::verification::{self, Purpose};
 use super::{keys, people};
-use crate::core::Policy;
-use crate::core::auth::api_token;
-use crate::core::convert::now_ms;
 use crate::users::change::PolicyUpdate;
 
 const URL: &str = "https://issuer.test";

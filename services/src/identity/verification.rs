@@ -9,14 +9,12 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::Value;
 use vaylix_engine::dump::identity::{Issuer, Key, Target, claims};
-use vaylix_policy::JwtProof;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::{Accepted, Rejection, digest};
+use vaylix_policy::{JwtProof, Policy};
 use vaylix_proto::{Text, jwt};
 
 use super::{keys, matching};
-use crate::core::Policy;
-use crate::core::auth::api_token::digest;
-use crate::core::auth::jwt::{Accepted, Rejection};
-use crate::core::convert::now_ms;
 
 /// How far the clocks of an issuer and a node may differ.
 pub(super) const LEEWAY_SECONDS: u64 = 60;

@@ -4,12 +4,13 @@ use vaylix_consensus::Payload;
 use vaylix_engine::key::Key;
 use vaylix_engine::state::key_history::Record;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_gateway::for_services::{Authority, Operation, detail_of, size_limits};
+use vaylix_gateway::{CallFuture, Caller, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, OperationKind, Reply};
 
 use crate::backup::Backups;
 use crate::configuration::name_some;
-use crate::core::audit::named_keys::detail_of;
-use crate::core::{Authority, CallFuture, Caller, Identity, Operation, errors, size_limits};
 
 /// What erasing the old values of a key has done, or would do.
 #[derive(Debug)]

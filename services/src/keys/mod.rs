@@ -10,18 +10,17 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::key::{Key, is_binary, text_len_max};
 use vaylix_engine::state::key_history::{At, Origin};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
-use vaylix_policy::EVERYWHERE;
+use vaylix_gateway::for_services::{Operation, size_limits};
+use vaylix_gateway::{
+    AuthorizedRequest, CallFuture, Caller, ClientContext, Gateway, Metric, claim_of, errors,
+};
+use vaylix_policy::{EVERYWHERE, Identity, Keys};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
 use self::folders::Grouping;
 use crate::configuration::history::check_reached;
 use crate::configuration::{check_key, name_some, unavailable};
-use crate::core::request::admission::AuthorizedRequest;
-use crate::core::request::listener::claim_of;
-use crate::core::{
-    CallFuture, Caller, ClientContext, Gateway, Identity, Keys, Metric, Operation, errors, size_limits,
-};
 
 pub use self::forget::forget;
 
@@ -174,10 +173,10 @@ async fn read_page(
 ) -> Result<KeyPage, ErrorReply> {
     let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
     if let Some(glob) = &choice.glob {
-        size_limits::check_pattern(glob, &gateway.limits)?;
+        size_limits::check_pattern(glob, gateway.limits())?;
     }
-    size_limits::check_pattern(&choice.part, &gateway.limits)?;
-    size_limits::check_pattern(&choice.value_part, &gateway.limits)?;
+    size_limits::check_pattern(&choice.part, gateway.limits())?;
+    size_limits::check_pattern(&choice.value_part, gateway.limits())?;
     let is_ahead = matches!(choice.at, Some(At::Revision(revision)) if revision > gateway.revision());
     let view = gateway.view_for(client, is_ahead).await?;
     let room = gateway.response_room.clone();

@@ -4,13 +4,11 @@ use std::sync::OnceLock;
 
 use vaylix_consensus::Payload;
 use vaylix_engine::Key;
+use vaylix_gateway::for_services::{AuditDetails, Authority, Draft, Operation, detail_of, leases};
+use vaylix_gateway::{CallFuture, Caller, RequestContext, errors};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply};
 
 use super::{LeaseView, LockView, find_lock, lease_view, read_leases};
-use crate::core::audit::named_keys::detail_of;
-use crate::core::{
-    AuditDetails, Authority, CallFuture, Caller, Draft, Operation, RequestContext, errors, leases,
-};
 
 /// The result of breaking a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]

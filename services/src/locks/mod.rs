@@ -10,11 +10,11 @@ use bytes::Bytes;
 use vaylix_consensus::Consistency;
 use vaylix_engine::Key;
 use vaylix_engine::state::{Entry, StateView, Usage};
+use vaylix_gateway::convert::millis;
+use vaylix_gateway::for_services::{Operation, read_error};
+use vaylix_gateway::{CallError, CallFuture, Caller, Gateway, errors};
+use vaylix_policy::Keys;
 use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Permission, Reply, Text};
-
-use crate::core::convert::millis;
-use crate::core::execute::read_error;
-use crate::core::{CallError, CallFuture, Caller, Gateway, Keys, Operation, errors};
 
 pub use self::ending::{break_lock, end_lease};
 

@@ -9,15 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use vaylix_consensus::{BoxFuture, Repair, SnapshotError};
+use vaylix_gateway::audit::{AuditCursor, AuditEvent, AuditPage};
+use vaylix_gateway::for_services::{Authority, AuthorizedCommand, ConcurrencyLimit, Edit, Operation};
+use vaylix_gateway::{CallFuture, Caller, Gateway, audit, errors};
 use vaylix_policy::record::{self, MAINTENANCE_KEY};
 use vaylix_proto::{ErrorReply, OperationKind, Reply};
 
 use self::scrub::ScrubSummary;
 use crate::cluster::membership_error;
-use crate::core::audit::{self, AuditCursor, AuditEvent, AuditPage};
-use crate::core::rbac::edit::Edit;
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Authority, CallFuture, Caller, ConcurrencyLimit, Gateway, Operation, errors};
 
 /// Reads of the audit log of one user at once.
 const AUDIT_READS_AT_ONCE_MAX: usize = 2;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+use vaylix_gateway::convert::now_ms;
 use vaylix_settings::timestamp::millis;
 
 use super::Maintenance;
-use crate::core::convert::now_ms;
 
 /// A start has just read all that the next one needs, so the first verification waits at least this long.
 const FIRST_DELAY: Duration = Duration::from_secs(3600);

@@ -11,11 +11,12 @@ use vaylix_consensus::REPAIR_ROUNDS_MAX;
 use vaylix_consensus::throttle::Throttle;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::scrub::{Scrubbed, Watch};
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::Operation;
+use vaylix_gateway::{CallFuture, Caller, Gateway, audit};
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use super::Maintenance;
-use crate::core::convert::now_ms;
-use crate::core::{CallFuture, Caller, Gateway, Operation, audit};
 
 /// Messages that are queued for the client of a verification.
 const PROGRESS_BUFFER_MAX: usize = 16;

@@ -7,15 +7,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use vaylix_gateway::for_services::{Operation, USERS_MAX, Viewer, busiest};
+use vaylix_gateway::{BusyAddress, BusySubject, CallFuture, Caller, Totals, UserLimitView, errors};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
 use super::Reports;
 use super::usage::listed_prefixes;
-use crate::core::activity::USERS_MAX;
-use crate::core::activity::busiest::{self, BusyAddress, BusySubject, Viewer};
-use crate::core::activity::totals::Totals;
-use crate::core::user_limit::UserLimitView;
-use crate::core::{CallFuture, Caller, Identity, Operation, errors};
 
 /// The activity of the clients of one node.
 #[derive(Clone, Debug, Default)]

@@ -3,13 +3,11 @@
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::histogram::DurationHistogram;
 use vaylix_engine::layout::Space;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::{Metric, RequestClass, resident_bytes};
 use vaylix_proto::ErrorReply;
 
 use super::Reports;
-use crate::core::Metric;
-use crate::core::convert::now_ms;
-use crate::core::latency::RequestClass;
-use crate::core::limits::memory::resident_bytes;
 
 /// Counts since the start, and the current resource use of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,15 +16,14 @@ use std::time::{Duration, Instant};
 use vaylix_consensus::{ClusterStatus, NodeId, Obstacle, Phase, Role, Status};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::StateView;
+use vaylix_gateway::convert::millis;
+use vaylix_gateway::for_services::{ConcurrencyLimit, Entries};
+use vaylix_gateway::{Counters, Gateway, MemoryLevel, Metric};
+use vaylix_policy::Identity;
 use vaylix_proto::{ErrorReply, Reply};
 
 use self::tls::Tls;
 use crate::backup::Backups;
-use crate::core::convert::millis;
-use crate::core::counters::Counters;
-use crate::core::entries::Entries;
-use crate::core::limits::memory::MemoryLevel;
-use crate::core::{ConcurrencyLimit, Gateway, Identity, Metric};
 use crate::maintenance::Maintenance;
 
 /// The version that INFO gives for the storage engine: the one that logical backups carry.
@@ -378,7 +377,7 @@ impl Reports {
     fn add_security(&self, entries: &mut Entries, status: &Status) {
         let keys = &status.keys;
         let key_age_ms = self.gateway.now_ms().saturating_sub(keys.active_created_ms);
-        let is_required = self.gateway.auth.requires_login;
+        let is_required = self.gateway.requires_login();
         entries
             .add("security.auth_mode", if is_required { "password" } else { "disabled" })
             .add("security.auth_required", is_required)

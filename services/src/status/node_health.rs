@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use vaylix_consensus::{Obstacle, Phase, Role, Status};
+use vaylix_gateway::MemoryLevel;
+use vaylix_gateway::for_services::StartWrite;
 
 use super::{Health, Reports, disk};
-use crate::core::limits::memory::MemoryLevel;
-use crate::core::start_writes::StartWrite;
 
 /// The health of a node, for probes and for the header of every response of the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Reports {
             health.reason = "certificate_expired";
         }
         let cluster = status.cluster.as_ref();
-        let knows_users = !self.gateway.auth.requires_login
+        let knows_users = !self.gateway.requires_login()
             || self.gateway.policy().is_ok_and(|policy| !policy.users.is_empty());
         let is_caught_up =
             cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap);

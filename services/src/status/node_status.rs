@@ -1,15 +1,12 @@
 //! The data of the status commands, for the control plane.
 
 use vaylix_consensus::{MemberStatus, NodeId, Status};
+use vaylix_gateway::{CallFuture, Caller, ExpiringToken, RequestTimes, ServerInfo, errors};
 use vaylix_proto::{Command, ErrorReply};
 
 use super::Reports;
 use super::node_health::NodeHealth;
 use super::tls::Certificate;
-use crate::core::audit::token_uses::ExpiringToken;
-use crate::core::latency::RequestTimes;
-use crate::core::server_info::ServerInfo;
-use crate::core::{CallFuture, Caller, errors};
 use crate::maintenance::scrub::ScrubSummary;
 
 /// The data of SHOW CLUSTER and SHOW REPLICATION.

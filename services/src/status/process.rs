@@ -67,7 +67,7 @@ fn started_at() -> Option<Duration> {
     const START_TIME_FIELD: usize = 22;
     let after_boot = time_in(&fs::read_to_string("/proc/self/stat").ok()?, START_TIME_FIELD)?;
     let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
-    Duration::from_millis(crate::core::convert::now_ms()).checked_sub(uptime.saturating_sub(after_boot))
+    Duration::from_millis(vaylix_gateway::convert::now_ms()).checked_sub(uptime.saturating_sub(after_boot))
 }
 
 #[cfg(not(target_os = "linux"))]

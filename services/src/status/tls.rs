@@ -1,14 +1,14 @@
 //! The status of this node's certificate in INFO, METRICS and the audit log.
 //!
-//! The access layer does not depend on TLS; the certificate reloader reports changes here.
+//! The services do not depend on TLS; the certificate reloader reports changes here.
 
 use parking_lot::Mutex;
+use vaylix_gateway::Metric;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::Entries;
 use vaylix_proto::Code;
 
 use super::Reports;
-use crate::core::Metric;
-use crate::core::convert::now_ms;
-use crate::core::entries::Entries;
 
 const DAY_MS: i128 = 24 * 60 * 60 * 1000;
 

@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::quotas::Quota;
 use vaylix_engine::state::StateView;
+use vaylix_gateway::for_services::{Operation, session, size_limits};
+use vaylix_gateway::{CallFuture, Caller};
+use vaylix_policy::{Identity, Policy};
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::Reports;
 use crate::configuration::check_reads_prefix;
 use crate::configuration::quotas::{PrefixUse, sees_usage};
-use crate::core::auth::session;
-use crate::core::{CallFuture, Caller, Identity, Operation, Policy, size_limits};
 
 /// Prefixes and users in a report of usage. Each has three series in the metrics.
 const USAGE_PREFIXES_MAX: usize = 2048;

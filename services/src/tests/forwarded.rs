@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use vaylix_gateway::Format;
+use vaylix_gateway::convert::hex;
+use vaylix_gateway::for_services::commands;
 
-use crate::core::convert::hex;
-use crate::core::forwarding::commands;
-use crate::core::forwarding::format::Format;
 use crate::etcd::forwarding;
 
 /// Checks that each message whose name begins with `prefix` has `format`, and encodes to the same bytes.

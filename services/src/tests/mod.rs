@@ -1,5 +1,7 @@
-//! Tests that span the core and several features.
+//! Tests that span the gateway and several services.
 
+mod audit;
 mod forwarded;
-mod layout;
+mod logins;
+mod memory;
 mod writes;

@@ -11,14 +11,12 @@ use bytes::Bytes;
 use vaylix_consensus::{Config, Node};
 use vaylix_engine::etcd::{Change, Compare, Operand, Put, Span, Step, Txn};
 use vaylix_engine::op::{KeyWrite, Relation};
+use vaylix_gateway::for_services::{Effect, Effects, op_of};
+use vaylix_gateway::tests::{connection, set_memory_full, settings};
 use vaylix_proto::table::Class;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Code, Command, ErrorReply, Opcode, Reply, WriteId};
 
-use crate::core::Effects;
-use crate::core::request::tests::{connection, settings};
-use crate::core::write::effects::Effect;
-use crate::core::write::rules::op_of;
 use crate::etcd::{Error, LeaderCall};
 use crate::{
     Admission, At, Caller, Connection, Execution, Listener, PlanRequest, PlanSource, PrefixUpdate,
@@ -108,7 +106,7 @@ const FLAG: &str = r#"{"state":"ENABLED","variants":{"on":true,"off":false},"def
 
 /// A gateway with the prefix `h/`, which has history, and the flag set `f/`.
 struct Fixture {
-    access: Arc<crate::Access>,
+    services: Arc<crate::Services>,
     node: Node,
     lease: u64,
     dir: tempfile::TempDir,
@@ -127,8 +125,8 @@ impl Fixture {
         settings.limits.key_bytes_max = KEY_BYTES_MAX;
         settings.limits.value_bytes_max = VALUE_BYTES_MAX;
         adjust(&mut settings);
-        let access = crate::Access::open(node.clone(), settings).await.unwrap();
-        let mut fixture = Self { access, node, lease: 0, dir };
+        let services = crate::Services::open(node.clone(), settings).await.unwrap();
+        let mut fixture = Self { services, node, lease: 0, dir };
         for (prefix, flags) in [("h/", None), ("f/", Some("shop"))] {
             fixture.manage(prefix, flags).await.unwrap();
         }
@@ -138,14 +136,14 @@ impl Fixture {
     }
 
     async fn close(self) {
-        self.access.gateway.close().await;
+        self.services.gateway.close().await;
         self.node.shutdown().await.unwrap();
     }
 
     async fn manage(&self, prefix: &str, flags: Option<&str>) -> Result<(), crate::CallError> {
         let update = PrefixUpdate { flags: flags.map(str::to_owned), ..PrefixUpdate::default() };
         let mut caller = self.caller(Listener::ControlPlane);
-        self.access
+        self.services
             .configuration
             .change_prefix(&mut caller, prefix.into(), Some(update), false)
             .await
@@ -153,8 +151,8 @@ impl Fixture {
     }
 
     fn caller(&self, listener: Listener) -> Caller {
-        let client = self.access.gateway.new_client(Connection { listener, ..connection(1) });
-        Caller::new(self.access.gateway.clone(), client, [1; 16])
+        let client = self.services.gateway.new_client(Connection { listener, ..connection(1) });
+        Caller::new(self.services.gateway.clone(), client, [1; 16])
     }
 
     async fn run(&self, line: &str) -> Reply {
@@ -174,10 +172,10 @@ impl Fixture {
 
     /// The code of the refusal; none if the write was executed. Checks that exactly then the state has changed.
     async fn write(&self, way: Way, key: &str, value: &str) -> Option<Code> {
-        let before = self.access.gateway.revision();
+        let before = self.services.gateway.revision();
         let refusal = self.send(way, key, value).await.err();
         assert_eq!(
-            self.access.gateway.revision() != before,
+            self.services.gateway.revision() != before,
             refusal.is_none(),
             "{way:?} on {key}: {refusal:?}"
         );
@@ -185,7 +183,7 @@ impl Fixture {
     }
 
     async fn send(&self, way: Way, key: &str, value: &str) -> Result<(), ErrorReply> {
-        let record = self.access.gateway.reader.record(key, 0);
+        let record = self.services.gateway.reader.record(key, 0);
         let filled = |line: &str| {
             let revision = record.as_ref().map_or(0, |record| record.modified);
             let line =
@@ -230,17 +228,17 @@ impl Fixture {
     }
 
     async fn multi(&self, command: Command) -> Result<(), ErrorReply> {
-        let mut client = self.access.gateway.new_client(connection(1));
+        let mut client = self.services.gateway.new_client(connection(1));
         let context = client.context([1; 16], Some(command.opcode()), Instant::now()).unwrap();
         let transaction = Transaction::Open { queued: 0, age: Duration::ZERO };
         let state = SessionState { transaction, writes_in_flight: false };
-        let queued = match self.access.gateway.admit(&mut client, state, command, context) {
+        let queued = match self.services.gateway.admit(&mut client, state, command, context) {
             Admission::Queue(admitted) => admitted.queue().0,
             Admission::Refused(answer) => return answer.complete().map(drop),
             other => panic!("{other:?}"),
         };
         let context = client.context([1; 16], Some(Opcode::Exec), Instant::now()).unwrap();
-        self.access.gateway.commit(context, vec![queued], None, 1 << 20).await.complete().map(drop)
+        self.services.gateway.commit(context, vec![queued], None, 1 << 20).await.complete().map(drop)
     }
 
     async fn plan(&self, prefix: &str, entries: Vec<KeyWrite<'static>>) -> Result<(), ErrorReply> {
@@ -255,13 +253,13 @@ impl Fixture {
             with_binary_keys: false,
             expected: None,
         };
-        self.access.configuration.apply(&mut self.caller(Listener::ControlPlane), request).await?;
+        self.services.configuration.apply(&mut self.caller(Listener::ControlPlane), request).await?;
         Ok(())
     }
 
     async fn etcd(&self, step: Step) -> Result<(), ErrorReply> {
         let call = LeaderCall::Change(Change::Txn(Txn::of(step)));
-        match self.access.etcd.call(&mut self.caller(Listener::Etcd), &call).await {
+        match self.services.etcd.call(&mut self.caller(Listener::Etcd), &call).await {
             Ok(_) => Ok(()),
             Err(Error::Failed(refusal) | Error::KeyTooLong(refusal)) => Err(refusal),
             Err(Error::Refused(refusal)) => Err(ErrorReply::new(refusal.code(), refusal.to_string())),
@@ -269,7 +267,7 @@ impl Fixture {
     }
 
     async fn audit_log(&self) -> String {
-        self.access.gateway.recorder.audit.flush().await;
+        self.services.gateway.recorder.audit.flush().await;
         std::fs::read_to_string(self.dir.path().join("audit.log")).unwrap()
     }
 }
@@ -327,7 +325,7 @@ async fn a_full_memory_refuses_exactly_the_writes_that_add_data() {
     let fixture = Fixture::open().await;
     for (does, way) in table() {
         fixture.prepare(does, "k", "1").await;
-        fixture.access.gateway.memory.set_full(true);
+        set_memory_full(&fixture.services.gateway, true);
         let gets_longer_name =
             ["rename KEY", "renamenx KEY"].iter().any(|line| format!("{way:?}").contains(line));
         let adds_data = matches!(does, Does::Replace | Does::Create | Does::Count) || gets_longer_name;
@@ -336,7 +334,7 @@ async fn a_full_memory_refuses_exactly_the_writes_that_add_data() {
             adds_data.then_some(Code::MemoryLimitReached),
             "{way:?}"
         );
-        fixture.access.gateway.memory.set_full(false);
+        set_memory_full(&fixture.services.gateway, false);
     }
     fixture.close().await;
 }
@@ -346,7 +344,7 @@ async fn a_quota_refuses_exactly_the_writes_that_make_its_prefix_grow() {
     let fixture = Fixture::open().await;
     let set_quota = async |bytes| {
         let mut caller = fixture.caller(Listener::ControlPlane);
-        fixture.access.configuration.set_quota(&mut caller, "h/q/".into(), bytes, false).await.unwrap();
+        fixture.services.configuration.set_quota(&mut caller, "h/q/".into(), bytes, false).await.unwrap();
     };
     for (does, way) in table() {
         // A counter gets one more character either way.
@@ -472,7 +470,7 @@ async fn a_repeated_write_gets_its_first_answer_although_the_set_has_changed() {
 async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
     let fixture = Fixture::open().await;
     fixture.run(&format!("set f/a {FLAG:?}")).await;
-    let then = fixture.access.gateway.revision();
+    let then = fixture.services.gateway.revision();
     fixture.run(&format!("set f/a {:?}", FLAG.replace(r#"{"$ref":"staff"}"#, "true"))).await;
     for (prefix, expected) in [("f/a", Some(Code::InvalidFlag)), ("f/", None)] {
         let source = PlanSource::Return(At::Revision(then));
@@ -486,7 +484,7 @@ async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
             expected: None,
         };
         let mut caller = fixture.caller(Listener::ControlPlane);
-        let refusal = fixture.access.configuration.apply(&mut caller, request).await.err();
+        let refusal = fixture.services.configuration.apply(&mut caller, request).await.err();
         assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
     }
     fixture.close().await;
@@ -532,7 +530,7 @@ async fn every_write_has_its_author_in_the_history_and_its_key_in_the_audit_log(
         let logged = fixture.audit_log().await.len();
         assert_eq!(fixture.write(way, &key, "2").await, None, "{way:?}");
         assert!(fixture.audit_log().await[logged..].contains(&key), "{way:?}");
-        let root = fixture.access.gateway.reader.root();
+        let root = fixture.services.gateway.reader.root();
         // A new key with a lease has no history.
         if root.get(&key, 0).is_none_or(|entry| entry.lease().is_none()) {
             let origin = &root.key_history().of_key(key.as_bytes()).next().unwrap().origin;

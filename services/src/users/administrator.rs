@@ -17,19 +17,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vaylix_consensus::{BoxFuture, Node, host};
 use vaylix_engine::StorageError;
+use vaylix_gateway::audit::{Event, SuppressionKind};
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::for_services::{
+    Attempt, Authority, PendingWrite, StartWrite, WriteError, edit_payload, leases,
+};
+use vaylix_gateway::{Administrator, OpenError, errors};
 use vaylix_policy::record::{self, BOOTSTRAP_KEY, Bootstrap};
 use vaylix_proto::{ErrorReply, jwt};
 
 use super::Users;
 use super::change;
-use crate::core::audit::{Event, SuppressionKind};
-use crate::core::convert::now_ms;
-use crate::core::gateway::OpenError;
-use crate::core::rbac::edit::edit_payload;
-use crate::core::settings::Administrator;
-use crate::core::start_writes::{PendingWrite, StartWrite};
-use crate::core::write::WriteError;
-use crate::core::{Attempt, Authority, errors, leases};
 
 /// How often a node checks whether its administrator is in force, or can be stored.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -379,7 +377,7 @@ impl Users {
     /// `SRV-009` when the stored hash is unreadable, `SRV-026` when access records are.
     pub fn accepts_default_credentials(&self) -> BoxFuture<'_, Result<bool, ErrorReply>> {
         Box::pin(async move {
-            if !self.gateway.auth.requires_login || !self.gateway.auth.accepts_default_credentials {
+            if !self.gateway.requires_login() || !self.gateway.auth.accepts_default_credentials {
                 return Ok(false);
             }
             let Administrator { user, password, .. } = Administrator::default();

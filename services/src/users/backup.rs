@@ -5,14 +5,14 @@
 use vaylix_engine::dump::access::{self, Access};
 use vaylix_engine::dump::identity::{Identity, Issuer, Login, Target};
 use vaylix_engine::state::StateView;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::errors;
+use vaylix_gateway::for_services::is_usable_hash;
 use vaylix_policy::record::{self, Role, Token, User};
-use vaylix_policy::{ADMIN_ROLE, EVERYWHERE, Grant, Table, grants_of, role_record};
+use vaylix_policy::{ADMIN_ROLE, EVERYWHERE, Grant, Policy, Table, grants_of, role_record};
 use vaylix_proto::{Code, ErrorReply, Permission, Text};
 
 use super::change::{PolicyUpdate, check_name, check_user_name};
-use crate::core::auth::password::is_usable_hash;
-use crate::core::convert::now_ms;
-use crate::core::{Policy, errors};
 
 /// How much of an invalid name an error repeats.
 const SHOWN_NAME_BYTES_MAX: usize = 16;

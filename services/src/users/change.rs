@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use vaylix_engine::state::STAMP_PREFIX;
+use vaylix_gateway::convert::now_ms;
+use vaylix_gateway::errors;
+use vaylix_gateway::for_services::Edit;
 use vaylix_policy::record::{
     self, BOOTSTRAP_KEY, Bootstrap, DROPPED_USER_PREFIX, ISSUER_PREFIX, RESET_PREFIX, ROLE_PREFIX,
     TOKEN_LIMIT_KEY, TOKEN_PREFIX, TRUST_PREFIX, Token, TokenLimit, USER_PREFIX, User,
 };
-use vaylix_policy::{ADMIN_ROLE, ANONYMOUS, EVERYWHERE, Grant, Rights, Table, role_record};
+use vaylix_policy::{ADMIN_ROLE, ANONYMOUS, EVERYWHERE, Grant, Policy, Rights, Table, role_record};
 use vaylix_proto::permission::{Permission, Permissions};
 use vaylix_proto::{Command, ErrorReply, Text, api_token};
-
-use crate::core::convert::now_ms;
-use crate::core::rbac::edit::Edit;
-use crate::core::{Policy, errors};
 
 pub(crate) const API_TOKENS_PER_USER_MAX: usize = 32;
 

@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 
 use vaylix_engine::dump::identity::Target;
+use vaylix_gateway::for_services::{
+    Attempt, Authority, Operation, api_token, comma_list, lost_grants, size_limits,
+};
+use vaylix_gateway::{CallFuture, Caller, Secret, errors};
 use vaylix_policy::record::Token;
-use vaylix_policy::{Grant, check_not_by_token};
+use vaylix_policy::{Grant, Identity, Policy, check_not_by_token};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use super::change::PolicyUpdate;
 use super::{Users, check_password};
-use crate::core::auth::api_token;
-use crate::core::auth::secret::Secret;
-use crate::core::entries::comma_list;
-use crate::core::leases::lost_grants;
-use crate::core::{Attempt, Authority, CallFuture, Caller, Identity, Operation, Policy, errors, size_limits};
 
 /// Marks the audit event of a new user who accepts the certificates of a dropped one.
 const OLD_CERTIFICATES_DETAIL: (&str, &str) = ("old_certificates", "accepted");

@@ -1,13 +1,14 @@
-//! Sets and lifts the [temporary limit](crate::core::user_limit) of a user on this node.
+//! Sets and lifts the temporary limit of a user on this node.
 
 use std::time::Duration;
 
+use vaylix_gateway::convert::millis;
+use vaylix_gateway::for_services::{AuditDetails, Operation};
+use vaylix_gateway::{CallFuture, Caller, errors};
 use vaylix_policy::ANONYMOUS;
 use vaylix_proto::{ErrorReply, OperationKind, Text};
 
 use super::Users;
-use crate::core::convert::millis;
-use crate::core::{AuditDetails, CallFuture, Caller, Operation, errors};
 
 /// The longest duration of a limit.
 const DAYS_MAX: u64 = 7;

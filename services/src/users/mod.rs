@@ -1,4 +1,4 @@
-//! Users, roles, API tokens and sessions, as administrators list and change them. The core enforces them.
+//! Users, roles, API tokens and sessions, as administrators list and change them. The gateway enforces them.
 
 pub(crate) mod administrator;
 pub(crate) mod backup;
@@ -14,15 +14,15 @@ use std::sync::atomic::AtomicBool;
 
 use arc_swap::Guard;
 use vaylix_fairness::{Buckets, Rate};
+use vaylix_gateway::for_services::{
+    Attempt, Authority, AuthorizedCommand, Operation, lost_grants, password, session,
+};
+use vaylix_gateway::{
+    CallFuture, Caller, Gateway, LostKeys, RequestContext, Secret, SessionChoice, SessionView, errors,
+};
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text, api_token};
 
 use self::change::policy_after;
-use crate::core::auth::password;
-use crate::core::auth::secret::Secret;
-use crate::core::auth::session::{self, SessionChoice, SessionView};
-use crate::core::leases::lost_grants::{self, LostKeys};
-use crate::core::request::admission::AuthorizedCommand;
-use crate::core::{Attempt, Authority, CallFuture, Caller, Gateway, Operation, RequestContext, errors};
 
 /// How fast a user without `user_admin` may create API tokens.
 const TOKEN_CREATIONS: Rate = Rate { per_second: 1, burst: 64 };

@@ -2,10 +2,9 @@
 
 use vaylix_engine::dump::identity::{Issuer, KeySource, Rule, Target, claims};
 use vaylix_engine::state::StateView;
+use vaylix_policy::Policy;
 use vaylix_policy::record::{self, User};
 use vaylix_settings::escape;
-
-use crate::core::Policy;
 
 /// The `vaylixctl` commands that end the access which `restored` has and `later` lacks, each with a comment. `None` if
 /// that is unknown.

@@ -1,12 +1,12 @@
 //! The answers about users, roles and grants.
 
+use vaylix_gateway::errors;
+use vaylix_gateway::for_services::{Entries, comma_list};
 use vaylix_policy::record::User;
-use vaylix_policy::{Grant, Rights};
+use vaylix_policy::{Grant, Identity, Policy, Rights};
 use vaylix_proto::{ErrorReply, Reply, Text};
 
 use super::Users;
-use crate::core::entries::{Entries, comma_list};
-use crate::core::{Identity, Policy, errors};
 
 impl Users {
     pub(crate) fn show_users(&self) -> Result<Reply, ErrorReply> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use vaylix_gateway::{CallFuture, Caller, errors};
 use vaylix_policy::record::User;
-use vaylix_policy::{EVERYWHERE, Grant, role_record};
+use vaylix_policy::{EVERYWHERE, Grant, Identity, Policy, role_record};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, Text};
 
 use super::Users;
 use super::show::grants_by_role;
-use crate::core::{CallFuture, Caller, Identity, Policy, errors};
 
 /// A user, as in SHOW USERS.
 #[derive(Clone, Debug, PartialEq, Eq)]

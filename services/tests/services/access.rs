@@ -2,8 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use vaylix_access::Admission;
 use vaylix_proto::{Code, Reply};
+use vaylix_services::Admission;
 
 use crate::support::{Server, parse, required, root, run};
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use vaylix_access::{Admission, Authentication, Metric, SessionState, audit};
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::{Code, Command, Reply};
+use vaylix_services::{Admission, Authentication, Metric, SessionState, audit};
 
 use crate::support::{ID, PEER, Server, parse, required, root, run, settings, start_node};
 
@@ -363,7 +363,7 @@ fn every_always_audited_command_has_an_event() {
         let server = Server::start(&dir, required(root(true))).await;
         let mut main = server.login("root", "rootpw").await;
         let old = SessionState {
-            transaction: vaylix_access::Transaction::Open { queued: 0, age: Duration::from_secs(3600) },
+            transaction: vaylix_services::Transaction::Open { queued: 0, age: Duration::from_secs(3600) },
             writes_in_flight: false,
         };
         let mut requests = 0;
@@ -397,7 +397,7 @@ fn a_tampered_log_prevents_opening_the_gateway() {
         fs::write(&path, text.replace("\"root\"", "\"toor\"")).unwrap();
         let node = start_node(&dir).await;
         let settings = settings(&node, &dir, required(root(true)));
-        let refused = vaylix_access::Access::open(node.clone(), settings).await.err().unwrap();
+        let refused = vaylix_services::Services::open(node.clone(), settings).await.err().unwrap();
         assert_eq!(
             refused.to_string(),
             "audit log hash chain verification failed: line 1: event hash mismatch"

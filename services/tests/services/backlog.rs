@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use vaylix_access::Authentication;
 use vaylix_checker::watch::{self, Delivery, Seen, Written, judge};
 use vaylix_proto::watch::{Cause, Push};
 use vaylix_proto::{Command, Reply, SetOptions, Text};
+use vaylix_services::Authentication;
 
 use crate::support::{Server, Session, run};
 use crate::watching::{Watcher, token};

@@ -1,6 +1,6 @@
 //! The configured administrator, over several starts.
 
-use vaylix_access::Administrator;
+use vaylix_services::Administrator;
 
 use crate::support::{Server, required, root, run};
 

@@ -1,6 +1,6 @@
 //! Size limits, logical backups and what this release does not offer, over a real node.
 
-use vaylix_access::Limits;
+use vaylix_services::Limits;
 
 use crate::support::{Server, required, root, run};
 

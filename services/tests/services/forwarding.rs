@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use vaylix_access::peers::{Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable};
-use vaylix_access::{Access, CallError, Caller, Execution, Gateway, audit};
 use vaylix_consensus::{Acknowledge, ClusterConfig, Config, Node, Seed, Timing};
+use vaylix_gateway::peers::{Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable};
 use vaylix_proto::{Command, Reply, WriteId};
+use vaylix_services::{CallError, Caller, Execution, Gateway, Services, audit};
 
 use crate::support::{ID, PEER, Server, parse, required, root, run, settings};
 
@@ -65,7 +65,7 @@ impl PeerTransport for Transport {
 }
 
 /// Starts a node. Its election timeouts are long, so that the first leader stays.
-async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Arc<Access>) {
+async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Arc<Services>) {
     let dir = dir.join(own.to_string());
     let election_min = if own == 0 { Duration::from_secs(2) } else { PATIENCE };
     let config = Config {
@@ -88,15 +88,15 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     let mut settings = settings(&node, &dir, required(root(true)));
     settings.audit.commands = true;
     settings.report.node_id = Some(format!("n{own}"));
-    let access = Access::open(node.clone(), settings).await.unwrap();
-    access.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
-    (node, access)
+    let services = Services::open(node.clone(), settings).await.unwrap();
+    services.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
+    (node, services)
 }
 
-async fn await_leader(members: &[(Node, Arc<Access>); 2]) -> usize {
+async fn await_leader(members: &[(Node, Arc<Services>); 2]) -> usize {
     let ready = async {
         loop {
-            let health = members.each_ref().map(|(_, access)| access.reports.node_health());
+            let health = members.each_ref().map(|(_, services)| services.reports.node_health());
             let all_ready = health.iter().all(|health| health.ready && health.starting.is_none());
             match health.iter().position(|health| health.is_leader) {
                 Some(leader) if all_ready => break leader,
@@ -114,31 +114,31 @@ fn a_node_waits_for_its_etcd_url_only_for_a_while_and_stores_it_later() {
         let network = Arc::new(Network::default());
         let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
         let follower = 1 - await_leader(&members).await;
-        let access = &members[follower].1;
+        let services = &members[follower].1;
         network.is_disconnected.store(true, Ordering::Relaxed);
 
-        access.etcd.announce_url(Some(URL.to_owned()));
-        let health = access.reports.node_health();
+        services.etcd.announce_url(Some(URL.to_owned()));
+        let health = services.reports.node_health();
         assert_eq!(health.starting, Some("the node has not advertised its etcd API URL yet"));
         assert!(!health.takes_clients());
 
         await_leader(&members).await;
-        assert!(access.etcd.urls().await.unwrap().is_empty());
+        assert!(services.etcd.urls().await.unwrap().is_empty());
 
         network.is_disconnected.store(false, Ordering::Relaxed);
         let stored = async {
-            while access.etcd.urls().await.unwrap().is_empty() {
+            while services.etcd.urls().await.unwrap().is_empty() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
         timeout(PATIENCE, stored).await.unwrap();
-        assert_eq!(access.etcd.urls().await.unwrap()[&format!("n{follower}")], URL);
+        assert_eq!(services.etcd.urls().await.unwrap()[&format!("n{follower}")], URL);
     });
 }
 
 /// A client whose reads are linearizable.
 async fn log_in(gateway: &Gateway, user: &str, password: &str) -> Caller {
-    let client = gateway.new_client(vaylix_access::Listener::DataPlane.connection(7, PEER));
+    let client = gateway.new_client(vaylix_services::Listener::DataPlane.connection(7, PEER));
     let mut caller = Caller::new(gateway.clone(), client, ID);
     caller.log_in(user, password).await.unwrap();
     caller.set_linearizable_reads();
@@ -193,7 +193,7 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         let follower = &members[1 - leader].1.gateway;
         let mut caller = Caller::new(
             follower.clone(),
-            follower.new_client(vaylix_access::Listener::DataPlane.connection(7, PEER)),
+            follower.new_client(vaylix_services::Listener::DataPlane.connection(7, PEER)),
             ID,
         )
         .at_leader(PATIENCE);
@@ -235,8 +235,8 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         assert_eq!(caller.execute(incr(), numbered).await.unwrap().0, Reply::Integer(4), "the first answer");
         assert_eq!(caller.run(incr()).await.unwrap(), Reply::Integer(5));
 
-        for (node, access) in members {
-            access.gateway.close().await;
+        for (node, services) in members {
+            services.gateway.close().await;
             node.shutdown().await.unwrap();
         }
         let log = std::fs::read_to_string(dir.join(leader.to_string()).join("audit.log")).unwrap();

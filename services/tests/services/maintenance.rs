@@ -1,7 +1,7 @@
 //! Maintenance mode.
 
-use vaylix_access::{Admission, SessionState, Transaction};
 use vaylix_proto::Code;
+use vaylix_services::{Admission, SessionState, Transaction};
 
 use crate::support::{Server, parse, required, root, run};
 

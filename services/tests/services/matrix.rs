@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use vaylix_access::{Admission, Caller, SessionState, TokenRequest, Transaction};
 use vaylix_proto::Code;
+use vaylix_services::{Admission, Caller, SessionState, TokenRequest, Transaction};
 
 use crate::support::{ID, Server, Session, parse, required, root, run};
 
@@ -243,7 +243,7 @@ fn every_command_with_every_kind_of_grants() {
         let by_password = server.user_with(&mut main, "u", &[]).await;
         let mut caller = Caller::new(server.gateway.clone(), server.login("root", "rootpw").await.client, ID);
         let token = server
-            .access
+            .services
             .users
             .create_token(&mut caller, TokenRequest { user: "u".into(), name: String::new(), ttl_ms: None });
         let mut sessions = [by_password, server.login("u", token.await.unwrap().text.expose()).await];

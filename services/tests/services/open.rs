@@ -1,6 +1,6 @@
 //! A server without authentication.
 
-use vaylix_access::Authentication;
+use vaylix_services::Authentication;
 
 use crate::support::{Server, required, root, run};
 

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use vaylix_access::{Admission, AuthorizedRequest, Limits, Pending, Pipeline, SessionState, Transaction};
 use vaylix_proto::{Code, Command, Reply, WriteId};
+use vaylix_services::{Admission, AuthorizedRequest, Limits, Pending, Pipeline, SessionState, Transaction};
 
 use crate::support::{Server, parse, required, root, run};
 
@@ -135,7 +135,7 @@ fn pipelined_writes_keep_their_order_when_the_rules_change_between_them() {
                 other => panic!("{other:?}"),
             }
         }
-        assert!(admitted.iter().all(vaylix_access::AuthorizedRequest::is_write));
+        assert!(admitted.iter().all(vaylix_services::AuthorizedRequest::is_write));
         assert_eq!(main.line("create role other").await, "OK");
         let mut pipeline = Pipeline::default();
         for write in admitted {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vaylix_access::{Authentication, Metric};
 use vaylix_proto::Reply;
+use vaylix_services::{Authentication, Metric};
 
 use crate::support::{Server, Session, parse, required, root, run, server_info};
 

@@ -7,10 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use vaylix_access::{
-    Access, Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits,
-    Listener, Lockout, Queued, RequestContext, ServerInfo, SessionState, Settings, Transaction, audit,
-};
 use vaylix_consensus::{Config, Node};
 use vaylix_engine::BackupDir;
 use vaylix_proto::text::{Line, parse_line};
@@ -18,6 +14,10 @@ use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{
     Command, Compare, Condition, Dump, ErrorReply, Expiration, NamedValue, Operand, RangeOutput, Relation,
     Reply, SetOptions, Text,
+};
+use vaylix_services::{
+    Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits, Listener,
+    Lockout, Queued, RequestContext, ServerInfo, Services, SessionState, Settings, Transaction, audit,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -85,7 +85,7 @@ pub(crate) async fn start_node(dir: &Path) -> Node {
 
 /// A server without a network.
 pub(crate) struct Server {
-    pub(crate) access: Arc<Access>,
+    pub(crate) services: Arc<Services>,
     pub(crate) gateway: Gateway,
     pub(crate) node: Node,
     dir: PathBuf,
@@ -108,8 +108,8 @@ impl Server {
         let node = start_node(dir).await;
         let mut settings = settings(&node, dir, authentication);
         adjust(&mut settings);
-        let access = Access::open(node.clone(), settings).await.unwrap();
-        Self { gateway: access.gateway.clone(), access, node, dir: dir.into() }
+        let services = Services::open(node.clone(), settings).await.unwrap();
+        Self { gateway: services.gateway.clone(), services, node, dir: dir.into() }
     }
 
     /// Stops cleanly. The audit log is complete.

@@ -3,10 +3,10 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use vaylix_access::{Admission, Limits, Metric, Pipeline};
 use vaylix_consensus::{Payload, Proposal};
 use vaylix_proto::watch::Push;
 use vaylix_proto::{Command, ErrorReply, Reply, WriteId};
+use vaylix_services::{Admission, Limits, Metric, Pipeline};
 
 use crate::support::{Server, Session, parse, required, root, run};
 use crate::watching::Watcher;

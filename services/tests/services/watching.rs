@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vaylix_access::{Admission, Authentication, Watches};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::watch::{Cause, Change, Push, PushFrame, ResyncReason, WatchedKey};
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
+use vaylix_services::{Admission, Authentication, Watches};
 
 use crate::support::{Server, Session, required, root, run};
 

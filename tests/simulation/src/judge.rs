@@ -77,7 +77,7 @@ impl Judge {
             let process = self.world.process(node);
             let server = process.and_then(|process| Some((process.server()?, process)));
             self.record_health(node, server.is_some() && !clients.operator.is_changing(node));
-            let Some(((server, access), process)) = server else {
+            let Some(((server, services), process)) = server else {
                 statuses.push(None);
                 continue;
             };
@@ -88,7 +88,7 @@ impl Judge {
             self.check_cluster(&status);
             self.check_vote(node, &status);
             self.check_state(node, &server);
-            let health = process.within(|| access.reports.node_health());
+            let health = process.within(|| services.reports.node_health());
             ready_count += usize::from(health.takes_clients());
             if health.ready && health.role == Role::Leader && !server.is_leader() {
                 self.world

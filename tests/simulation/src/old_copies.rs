@@ -40,8 +40,8 @@ pub(crate) fn restore(world: &Arc<World>, nemesis: &mut Nemesis) {
     let mut digests = BTreeMap::new();
     let mut compare = || {
         for process in world.nodes().filter_map(|node| world.process(node)) {
-            if let Some((server, access)) = process.server()
-                && process.within(|| access.reports.node_health()).ready
+            if let Some((server, services)) = process.server()
+                && process.within(|| services.reports.node_health()).ready
                 && let Some((last, state)) = server.applied_state()
                 && *digests.entry(last.index).or_insert(state.digest()) != state.digest()
             {

@@ -12,7 +12,6 @@ use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
-use vaylix_access::{Access, Authentication, Limits, Lockout, ServerInfo, Settings, audit};
 use vaylix_consensus::host::simulated::{self, Fault as InjectedFault};
 use vaylix_consensus::limits::STATE_CHECK_ENTRIES_DEFAULT;
 use vaylix_consensus::recover::{Event, Hooks};
@@ -21,6 +20,7 @@ use vaylix_consensus::{
 };
 use vaylix_engine::snapshot::Retention;
 use vaylix_engine::{BackupDir, DataDir, layout, replacement, wal};
+use vaylix_services::{Authentication, Limits, Lockout, ServerInfo, Services, Settings, audit};
 
 use crate::damage;
 use crate::disk::Disk;
@@ -68,7 +68,7 @@ pub(crate) struct Process {
 #[derive(Default)]
 pub(crate) struct Running {
     pub(crate) handler: Option<RpcHandler>,
-    server: Option<(Node, Arc<Access>)>,
+    server: Option<(Node, Arc<Services>)>,
     /// The status right after the start, until the judge has taken it.
     pub(crate) first_status: Option<Status>,
     /// By the identity of the caller.
@@ -114,7 +114,7 @@ impl Process {
                 rmp_serde::to_vec_named(&BTreeMap::from([("recovery", request)])).unwrap()
             },
             check_restart: Arc::new(|_| Ok(())),
-            compare_access: vaylix_access::returning_access,
+            compare_access: vaylix_services::returning_access,
             archive: None,
         }
     }
@@ -123,7 +123,7 @@ impl Process {
         if self.is_alive() { self.running.lock().handler.clone() } else { None }
     }
 
-    pub(crate) fn server(&self) -> Option<(Node, Arc<Access>)> {
+    pub(crate) fn server(&self) -> Option<(Node, Arc<Services>)> {
         self.running.lock().server.clone()
     }
 
@@ -196,10 +196,10 @@ impl Process {
             report: ServerInfo { node_id: Some(name_of(self.node)), ..ServerInfo::example(&dir) },
             memory_limit_bytes: Some(0),
         };
-        let access = Access::open(node.clone(), settings).await?;
-        access.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
+        let services = Services::open(node.clone(), settings).await?;
+        services.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
         replacement::forget_finished(node.data_dir())?;
-        self.running.lock().server = Some((node, access));
+        self.running.lock().server = Some((node, services));
         self.is_listening.send_replace(true);
         Ok(())
     }

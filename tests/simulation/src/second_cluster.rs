@@ -246,9 +246,9 @@ impl Scene<'_> {
 
     fn is_ready_with_keys(&self, node: usize) -> bool {
         let Some(process) = self.world.process(node) else { return false };
-        let Some((server, access)) = process.server() else { return false };
+        let Some((server, services)) = process.server() else { return false };
         server.applied_state().is_some_and(|(_, state)| !state.is_empty())
-            && process.within(|| access.reports.node_health()).ready
+            && process.within(|| services.reports.node_health()).ready
     }
 
     fn suffer_faults(&mut self) {

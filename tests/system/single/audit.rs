@@ -13,7 +13,7 @@ use vaylix_testkit::{Server, http, wait};
 use crate::support::{info_on, refusing_address, run, run_server, vaylix};
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../access/audit/tests/data").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gateway/audit/tests/data").join(name)
 }
 
 /// An otherwise empty data directory with a file as its audit log.

@@ -54,7 +54,7 @@ fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
 fn the_programs_are_built_without_the_features_for_tests() {
     let for_tests = |edges: &str| {
         let packages = packages(&["--package=vaylix", "--package=vaylix-cli", "--package=vaylix-ctl", edges]);
-        ["[simulation]", "[cheap-hashes]", ",test-util,"]
+        ["[simulation]", "[testing]", ",test-util,"]
             .map(|feature| packages.iter().any(|line| line.contains(feature)))
     };
     assert_eq!(for_tests("--edges=normal,dev"), [true; 3]);
@@ -130,10 +130,14 @@ fn only_the_layers_above_a_crate_depend_on_it() {
         ("controlplane", &["server"]),
         ("etcd", &["server"]),
         ("openfeature", &["server"]),
-        ("access", &["controlplane", "dataplane", "etcd", "openfeature", "server"]),
-        ("archive", &["access", "server"]),
-        ("consensus", &["access", "archive", "server"]),
-        ("engine", &["access", "access/audit", "access/policy", "archive", "consensus", "server"]),
+        ("services", &["controlplane", "etcd", "openfeature", "server"]),
+        ("gateway", &["dataplane", "services"]),
+        ("archive", &["server", "services"]),
+        ("consensus", &["archive", "gateway", "server", "services"]),
+        (
+            "engine",
+            &["archive", "consensus", "gateway", "gateway/audit", "gateway/policy", "server", "services"],
+        ),
         ("openraft", &["consensus", "tests/features"]),
     ] {
         let users = crates.iter().filter(|(_, uses)| uses.contains(used));

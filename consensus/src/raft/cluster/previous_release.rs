@@ -7,7 +7,7 @@
 //! Between nodes:
 //! - `NodeIdentity::takes_window`, `NodeInfo::forwards_commands` and `Report::is_earlier_release`
 //! - `Call::Rebuild`, which is received but not sent
-//! - `WireRequest::names_control_plane`, in `access`
+//! - `WireRequest::names_control_plane`, in `gateway`
 //!
 //! For a cluster at feature level 8, where a trust reset ends with its rule:
 //! - `Policy::pass_on_reset`, `Rule::inherit_reset` and `Issuer::is_alias_of`
@@ -25,7 +25,7 @@
 //! - the read before `vaylixctl watch` begins
 //!
 //! The errors that `vaylixctl` recognizes by their words:
-//! - "was removed from its cluster", "no majority confirms" and "has had no leader for", in `access`
+//! - "was removed from its cluster", "no majority confirms" and "has had no leader for", in `gateway`
 //! - "another membership change is in progress" and "entries behind; retry later", in `ClusterError`
 //! - "has no variant", in `lib/flags`
 //!

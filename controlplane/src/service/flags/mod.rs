@@ -3,12 +3,12 @@
 mod rules;
 
 use bytes::Bytes;
-use vaylix_access::flags::{Evaluator, SetName};
-use vaylix_access::{Caller, KeyRecord, keys};
 use vaylix_admin_proto::v1::*;
 use vaylix_flags::targeting::RuleChange;
 use vaylix_flags::{Context, EVALUATORS, Failure, Flag, Invalid, edit};
 use vaylix_proto::{Code, Command, Compare, Operand, Relation, Reply, SetOptions, Text};
+use vaylix_services::flags::{Evaluator, SetName};
+use vaylix_services::{Caller, KeyRecord, keys};
 
 use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
@@ -23,13 +23,13 @@ const LISTED_DESCRIPTION_BYTES_MAX: usize = 256;
 
 pub(crate) async fn list_sets(auth: RequestAuth, _: ListFlagSetsRequest) -> Result<ListFlagSetsResponse> {
     let mut caller = auth.identify().await?;
-    let sets = auth.access()?.flags.sets(&mut caller).await?.iter().map(set_summary).collect();
+    let sets = auth.services()?.flags.sets(&mut caller).await?.iter().map(set_summary).collect();
     Ok(ListFlagSetsResponse { header: header(&caller), sets })
 }
 
 pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result<ListFlagsResponse> {
     let mut caller = auth.identify().await?;
-    let snapshot = auth.access()?.flags.read(&mut caller, &request.set).await?;
+    let snapshot = auth.services()?.flags.read(&mut caller, &request.set).await?;
     let (items, next_token) = page(Vec::from_iter(snapshot.flags.names()), |(name, _)| name, request.page);
     let flags = items.into_iter().filter_map(|(name, revision)| {
         let flag = snapshot.flags.flag(name)?;
@@ -47,7 +47,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result
 pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<GetFlagResponse> {
     let GetFlagRequest { set, name, with_resumed } = request;
     let mut caller = auth.identify().await?;
-    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
+    let set = auth.services()?.flags.set_of_flag(&caller, &set, &name)?;
     let Stored { flag, revision, .. } = read(&mut caller, &set, &name, None).await?;
     let valid = flag.as_ref().ok();
     let mut resumed_json = String::new();
@@ -72,7 +72,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let CreateFlagRequest { set, name, variants, default_variant, message, description } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
+    let set = auth.services()?.flags.set_of_flag(&caller, &set, &name)?;
     let variants: Vec<_> = variants.iter().map(|variant| (&*variant.name, &*variant.value_json)).collect();
     let default = Some(&*default_variant).filter(|default| !default.is_empty());
     let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
@@ -252,7 +252,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteFlagRequest) -> Res
     let DeleteFlagRequest { set, name, expected_revision, message } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let set = auth.access()?.flags.set_of_flag(&caller, &set, &name)?;
+    let set = auth.services()?.flags.set_of_flag(&caller, &set, &name)?;
     let key = key(&set, &name);
     caller.allow_ending_pauses();
     for _ in 0..ATTEMPTS_MAX {
@@ -271,7 +271,7 @@ pub(crate) async fn evaluate(
 ) -> Result<EvaluateFlagResponse> {
     let EvaluateFlagRequest { set, name, context_json } = request;
     let mut caller = auth.identify().await?;
-    let evaluator = auth.access()?.flags.evaluator(&mut caller, &set).await?;
+    let evaluator = auth.services()?.flags.evaluator(&mut caller, &set).await?;
     let key = evaluator.key_of(&name);
     let response = evaluator.run(move |evaluator| evaluation(evaluator, &name, &context_json)).await??;
     audit_if_secret(&mut caller, &key, &response.value_json).await?;
@@ -319,7 +319,7 @@ async fn change(
 ) -> Result<(FlagSummary, bool)> {
     // A node that is cut off would report "unchanged" from its old copy, and the kill switch would do nothing.
     caller.set_linearizable_reads();
-    let set = auth.access()?.flags.set_of_flag(caller, set, name)?;
+    let set = auth.services()?.flags.set_of_flag(caller, set, name)?;
     for _ in 0..ATTEMPTS_MAX {
         let Stored { flag, revision: modified, end } = read(caller, &set, name, expected_revision).await?;
         let mut flag =

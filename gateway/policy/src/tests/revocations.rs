@@ -1,4 +1,4 @@
-//! Dropped users, and the limits of the records. `vaylix-access` tests resets with real JWTs.
+//! Dropped users, and the limits of the records. `vaylix-services` tests resets with real JWTs.
 
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::dump::identity::{Reset, Revocations};

@@ -48,7 +48,7 @@ fn is_locked_by(times: impl IntoIterator<Item = u32>) -> bool {
 
 #[test]
 fn the_retries_of_one_client_library_cause_no_lockout() {
-    let schedules = include_str!("../../../../../clients/conformance/login-retries.txt");
+    let schedules = include_str!("../../../../clients/conformance/login-retries.txt");
     for line in schedules.lines().filter(|line| !line.starts_with('#')) {
         let times = line.split_whitespace().map(|at| at.trim_end_matches(':').parse::<u32>().unwrap());
         assert!(!is_locked_by(times.clone()), "{line}");

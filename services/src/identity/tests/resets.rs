@@ -3,11 +3,10 @@
 use serde_json::json;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::dump::identity::{Issuer, Target};
-use vaylix_policy::{JwtProof, Proof};
+use vaylix_gateway::convert::now_ms;
+use vaylix_policy::{JwtProof, Policy, Proof};
 
 use super::{Signer, policy_for, trust, verdict};
-use crate::core::Policy;
-use crate::core::convert::now_ms;
 use crate::identity::administration::put_issuer;
 use crate::identity::verification;
 use crate::users::change::PolicyUpdate;

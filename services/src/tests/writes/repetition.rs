@@ -7,17 +7,17 @@ use std::time::Instant;
 
 use vaylix_consensus::{NODE_ITSELF, Payload, Proposal};
 use vaylix_engine::op::SystemChange;
+use vaylix_gateway::for_services::{Forwarded, execute_in_order};
 use vaylix_proto::{Code, Reply};
 
 use super::{FLAG, Fixture, RULES, Way, command, connection};
-use crate::core::forwarding::commands::{Forwarded, execute_in_order};
 use crate::{Admission, AuthorizedRequest, Execution, Listener, Pipeline, PrefixUpdate, SessionState};
 
 const WRITES: i64 = 50;
 
 impl Fixture {
     fn admit_all(&self, lines: &[&str]) -> Vec<AuthorizedRequest> {
-        let gateway = &self.access.gateway;
+        let gateway = &self.services.gateway;
         let mut client = gateway.new_client(connection(2));
         let admit = |line: &&str| {
             let command = command(line);
@@ -33,7 +33,7 @@ impl Fixture {
     async fn submit_all(&self, writes: Vec<AuthorizedRequest>) -> Pipeline {
         let mut pipeline = Pipeline::default();
         for write in writes {
-            match self.access.gateway.submit(write, None).await {
+            match self.services.gateway.submit(write, None).await {
                 ControlFlow::Continue(pending) => pipeline.push(pending),
                 ControlFlow::Break(answer) => panic!("{answer:?}"),
             }
@@ -42,13 +42,13 @@ impl Fixture {
     }
 
     async fn next_reply(&self, pipeline: &mut Pipeline) -> Result<Reply, Code> {
-        let reply = self.access.gateway.finish(pipeline).await.complete();
+        let reply = self.services.gateway.finish(pipeline).await.complete();
         reply.map_err(|refusal| refusal.known_code().unwrap())
     }
 
     async fn update(&self, prefix: &str, update: PrefixUpdate) {
         let mut caller = self.caller(Listener::ControlPlane);
-        let configuration = &self.access.configuration;
+        let configuration = &self.services.configuration;
         configuration.change_prefix(&mut caller, prefix.into(), Some(update), false).await.unwrap();
     }
 }
@@ -106,7 +106,7 @@ async fn repeated_writes_follow_the_new_settings_of_their_prefixes() {
     assert!(pipeline.is_empty());
 
     assert_eq!(fixture.audit_log().await.matches("watched/key").count(), 1);
-    let root = fixture.access.gateway.reader.root();
+    let root = fixture.services.gateway.reader.root();
     assert_eq!(&*root.key_history().of_key(b"watched/key").next().unwrap().origin.user, "anonymous");
     fixture.close().await;
 }

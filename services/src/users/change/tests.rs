@@ -1,12 +1,11 @@
 use std::collections::BTreeMap;
 
-use vaylix_policy::{Clocks, Identity, Rights, Validity, record, validate};
+use vaylix_gateway::for_services::Edit;
+use vaylix_policy::{Clocks, Identity, Policy, Rights, Validity, record, validate};
 use vaylix_proto::permission::Permissions;
 use vaylix_proto::{Code, Command};
 
 use super::{bootstrap, plan};
-use crate::core::Policy;
-use crate::core::rbac::edit::Edit;
 
 /// The system records, as the state would hold them.
 #[derive(Default)]

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vaylix_access::Execution;
 use vaylix_checker::{Input, Output};
 use vaylix_proto::{Code, Command, Reply, WriteId};
+use vaylix_services::Execution;
 
 use super::registers::call_any_node;
 use super::{RETRY_INTERVAL, execute, insist, is_over};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vaylix_access::Execution;
 use vaylix_proto::{Code, Command, Expiration, Reply, SetOptions};
+use vaylix_services::Execution;
 
 use super::{RETRY_INTERVAL, insist, is_over, on_any_node};
 use crate::world::{World, millis, whole_millis};

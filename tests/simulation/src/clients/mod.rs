@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Access, Caller, ClientContext, Execution, Listener};
 use vaylix_consensus::{BoxFuture, ClusterId, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
+use vaylix_services::{Caller, ClientContext, Execution, Listener, Services};
 
 pub(crate) use self::operator::Operator;
 pub(crate) use self::probe::{add_load, use_up_space};
@@ -116,16 +116,16 @@ fn is_over(world: &World) -> bool {
 async fn on_node<T: Send + 'static>(
     world: &World,
     node: usize,
-    work: impl FnOnce(Node, Arc<Access>) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
+    work: impl FnOnce(Node, Arc<Services>) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
 ) -> Result<T, Failure> {
     if world.machine(node).conditions.drops_clients {
         sleep(CONNECT_TIME_MAX).await;
         return Err(Failure::Down);
     }
     let process = world.process(node).ok_or(Failure::Down)?;
-    let (server, access) = process.server().ok_or(Failure::Down)?;
+    let (server, services) = process.server().ok_or(Failure::Down)?;
     let call = process.runtime.clone().spawn(async move {
-        let result = work(server, access).await;
+        let result = work(server, services).await;
         process.is_alive().then_some(result)
     });
     world.count("calls");
@@ -136,28 +136,28 @@ async fn on_node<T: Send + 'static>(
 }
 
 /// A client whose reads are linearizable.
-fn client(access: &Access, listener: Listener) -> ClientContext {
+fn client(services: &Services, listener: Listener) -> ClientContext {
     let mut client =
-        access.gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
+        services.gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
     client.set_linearizable_reads();
     client
 }
 
-fn caller(access: &Access, listener: Listener) -> Caller {
-    Caller::new(access.gateway.clone(), client(access, listener), [1; 16])
+fn caller(services: &Services, listener: Listener) -> Caller {
+    Caller::new(services.gateway.clone(), client(services, listener), [1; 16])
 }
 
 /// Executes a read as a connection does in a pipeline: its confirmation begins when it arrives, and its turn comes
 /// later, when the node may have another role.
 async fn read_in_pipeline(world: &World, node: usize, command: Command) -> Result<Reply, Failure> {
     let time_in_queue = world.random_time(0..400);
-    on_node(world, node, move |_, access| {
+    on_node(world, node, move |_, services| {
         Box::pin(async move {
-            let mut client = client(&access, Listener::DataPlane);
-            client.set_arrival(access.gateway.arrival());
-            access.gateway.begin_confirmation();
+            let mut client = client(&services, Listener::DataPlane);
+            client.set_arrival(services.gateway.arrival());
+            services.gateway.begin_confirmation();
             sleep(time_in_queue).await;
-            Ok(Caller::new(access.gateway.clone(), client, [1; 16]).run(command).await?)
+            Ok(Caller::new(services.gateway.clone(), client, [1; 16]).run(command).await?)
         })
     })
     .await
@@ -171,9 +171,9 @@ async fn execute(
     command: Command,
     execution: Execution,
 ) -> Result<(Reply, Option<u64>), Failure> {
-    on_node(world, node, move |_, access| {
+    on_node(world, node, move |_, services| {
         Box::pin(async move {
-            let mut caller = caller(&access, Listener::DataPlane);
+            let mut caller = caller(&services, Listener::DataPlane);
             if command.rules().leader_only {
                 caller = caller.at_leader(PATIENCE);
             }
@@ -187,9 +187,9 @@ async fn execute(
 pub(crate) async fn write_if_leader(world: &World, node: usize, key: &str) -> Option<ClusterId> {
     world.process(node)?.server().filter(|(server, _)| server.is_leader())?;
     let command = set(key, "");
-    let written = on_node(world, node, move |server, access| {
+    let written = on_node(world, node, move |server, services| {
         Box::pin(async move {
-            caller(&access, Listener::DataPlane).execute(command, Execution::default()).await?;
+            caller(&services, Listener::DataPlane).execute(command, Execution::default()).await?;
             Ok(server.identity().cluster)
         })
     });

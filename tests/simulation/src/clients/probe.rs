@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use vaylix_access::Listener;
+use vaylix_services::Listener;
 
 use super::{Failure, caller, on_node, set};
 use crate::world::World;
@@ -37,9 +37,9 @@ pub(crate) fn use_up_space(world: &Arc<World>, node: usize) {
 
 /// Writes a value of `len` bytes. Returns the stamp of the last entry after the write.
 pub(super) async fn write(world: &World, node: usize, key: &'static str, len: usize) -> Result<u64, Failure> {
-    on_node(world, node, move |server, access| {
+    on_node(world, node, move |server, services| {
         Box::pin(async move {
-            caller(&access, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;
+            caller(&services, Listener::DataPlane).run(set(key, "x".repeat(len))).await?;
             Ok(server.local().reader.now(0))
         })
     })

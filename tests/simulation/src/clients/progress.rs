@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Access, CallError, Execution, Listener};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Code, Command, ErrorReply, Reply};
+use vaylix_services::{CallError, Execution, Listener, Services};
 
 use super::{RETRY_INTERVAL, caller, execute, probe};
 use crate::judge::check_stamp;
@@ -111,8 +111,8 @@ impl Demands {
         loop {
             sleep(PROBE_INTERVAL).await;
             let Some(process) = world.process(node) else { continue };
-            let Some((_, access)) = process.server() else { continue };
-            let mut watch = process.runtime.spawn(Arc::clone(&self).follow(access, node));
+            let Some((_, services)) = process.server() else { continue };
+            let mut watch = process.runtime.spawn(Arc::clone(&self).follow(services, node));
             drop(process);
             // The watch ends with an error or with its process, and a client moves on after either.
             drop(world.answer_of(&mut watch).await);
@@ -122,10 +122,10 @@ impl Demands {
     }
 
     /// Runs on the node, until the watch or the process ends.
-    async fn follow(self: Arc<Self>, access: Arc<Access>, node: usize) -> Result<(), ErrorReply> {
+    async fn follow(self: Arc<Self>, services: Arc<Services>, node: usize) -> Result<(), ErrorReply> {
         let pattern = format!("{PROBE_KEY}*").into();
         let watch = Command::Watch { pattern, after: None, options: WatchOptions::default() };
-        let mut caller = caller(&access, Listener::DataPlane);
+        let mut caller = caller(&services, Listener::DataPlane);
         let mut watches = caller.watch(watch).await.map_err(|CallError { reply, .. }| reply)?;
         loop {
             let frame = watches.next_frame(FRAME_LEN_MAX).await;

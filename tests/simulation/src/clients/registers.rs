@@ -6,12 +6,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use vaylix_access::etcd::{self, Answer, Change, LeaderCall, Put, Range, Span, Step, Txn};
-use vaylix_access::{Access, Execution, Listener, PrefixUpdate};
 use vaylix_checker::watch::Written;
 use vaylix_checker::{History, Input, Operation, Outcome, Output};
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::{Command, Reply};
+use vaylix_services::etcd::{self, Answer, Change, LeaderCall, Put, Range, Span, Step, Txn};
+use vaylix_services::{Execution, Listener, PrefixUpdate, Services};
 
 use super::{Failure, caller, execute, is_over, on_node, read_in_pipeline, set};
 use crate::plan::pick;
@@ -113,13 +113,13 @@ impl Registers {
 
 /// Gives the registers a history of keys, which is part of the state that all nodes must agree on.
 pub(super) async fn keep_history(world: Arc<World>) {
-    let manage = |_, access: Arc<Access>| -> BoxFuture<'static, _> {
+    let manage = |_, services: Arc<Services>| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let update = PrefixUpdate { history_bytes: Some(HISTORY_BYTES), ..PrefixUpdate::default() };
-            access
+            services
                 .configuration
                 .change_prefix(
-                    &mut caller(&access, Listener::ControlPlane),
+                    &mut caller(&services, Listener::ControlPlane),
                     PREFIX.into(),
                     Some(update),
                     false,
@@ -175,16 +175,19 @@ async fn call_etcd(
     input: Input,
 ) -> Result<(Output, Option<u64>), Failure> {
     let key = key.to_owned();
-    on_node(world, node, move |_, access| {
+    on_node(world, node, move |_, services| {
         Box::pin(async move {
-            let mut caller = caller(&access, Listener::Etcd);
+            let mut caller = caller(&services, Listener::Etcd);
             let outcome = if let Input::Write(value) = input {
                 let value = Some(value.to_string().into());
                 let put = Put { key: key.into(), value, lease: Some(0), returns_previous: false };
-                access.etcd.call(&mut caller, &LeaderCall::Change(Change::Txn(Txn::of(Step::Put(put))))).await
+                services
+                    .etcd
+                    .call(&mut caller, &LeaderCall::Change(Change::Txn(Txn::of(Step::Put(put)))))
+                    .await
             } else {
                 let range = Range { span: Span { key: key.into(), end: Bytes::new() }, ..Range::default() };
-                access.etcd.read(&mut caller, Txn::of(Step::Range(range)), false, Box::pin(async {})).await
+                services.etcd.read(&mut caller, Txn::of(Step::Range(range)), false, Box::pin(async {})).await
             };
             match outcome {
                 Ok((answer, revision)) => Ok((output_of(&answer), Some(revision))),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Access, CallError, Listener};
 use vaylix_checker::watch::{Delivery, Seen, Watcher, Written, judge};
 use vaylix_proto::watch::{Cause, Change, Push, WatchOptions};
 use vaylix_proto::{Command, ErrorReply, Text};
+use vaylix_services::{CallError, Listener, Services};
 
 use super::registers::PREFIX;
 use super::{RETRY_INTERVAL, caller};
@@ -56,8 +56,8 @@ async fn run(world: Arc<World>, state: Arc<Mutex<State>>) {
     loop {
         sleep(RETRY_INTERVAL).await;
         let Some(process) = world.process(world.any_node()) else { continue };
-        let Some((_, access)) = process.server() else { continue };
-        let mut watch = process.runtime.spawn(follow(Arc::clone(&process), access, Arc::clone(&state)));
+        let Some((_, services)) = process.server() else { continue };
+        let mut watch = process.runtime.spawn(follow(Arc::clone(&process), services, Arc::clone(&state)));
         if timeout(world.random_time(1_000..20_000), world.answer_of(&mut watch)).await.is_err() {
             watch.abort();
         }
@@ -67,7 +67,7 @@ async fn run(world: Arc<World>, state: Arc<Mutex<State>>) {
 /// Runs on the node, until the watch or the process ends.
 async fn follow(
     process: Arc<Process>,
-    access: Arc<Access>,
+    services: Arc<Services>,
     state: Arc<Mutex<State>>,
 ) -> Result<(), ErrorReply> {
     let watch = Command::Watch {
@@ -75,7 +75,7 @@ async fn follow(
         after: state.lock().token.clone(),
         options: WatchOptions { previous: true, ..WatchOptions::default() },
     };
-    let mut caller = caller(&access, Listener::DataPlane);
+    let mut caller = caller(&services, Listener::DataPlane);
     let mut watches = caller.watch(watch).await.map_err(|CallError { reply, .. }| reply)?;
     state.lock().watcher.deliveries.push(Delivery::Resumed);
     loop {

@@ -142,8 +142,9 @@ impl Promises {
     pub(super) fn is_whole_since(&self, time: Duration) -> bool {
         let Some((cluster, sent)) = self.facts.lock().last_write else { return false };
         let is_ready = |process: Arc<Process>| {
-            process.server().is_some_and(|(server, access)| {
-                server.identity().cluster == cluster && process.within(|| access.reports.node_health()).ready
+            process.server().is_some_and(|(server, services)| {
+                server.identity().cluster == cluster
+                    && process.within(|| services.reports.node_health()).ready
             })
         };
         sent > time && self.world.nodes().all(|node| self.world.process(node).is_some_and(is_ready))
