@@ -400,7 +400,7 @@ impl Gateway {
         read_response(answer, bytes_max)
     }
 
-    /// The state between two log entries. While an entry is being applied, a blocking thread does the wait.
+    /// The state between two log entries. A blocking thread waits while an entry or a snapshot is applied.
     pub async fn root(&self) -> Result<StateView, ErrorReply> {
         let reader = self.reader.clone();
         match reader.try_root() {

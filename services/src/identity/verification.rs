@@ -104,7 +104,7 @@ pub(super) fn may_need_new_key(rejection: &Rejection) -> bool {
     [UNKNOWN_KEY, BAD_SIGNATURE].contains(&rejection.reason)
 }
 
-/// The user for which a program's token stands: `user`, or else that of the oldest matching rule.
+/// The user of a program's token, for logins and `trust check`: `user`, or that of the oldest matching rule.
 pub(crate) fn of_program(policy: &Policy, token: &str, user: Option<&str>) -> Result<Accepted, Rejection> {
     if token.len() > jwt::BYTES_MAX {
         return Err(Rejection::new("oversized", format!("a JWT can have at most {} bytes", jwt::BYTES_MAX)));
