@@ -49,7 +49,7 @@ impl std::ops::Deref for Gateway {
     }
 }
 
-/// What all handles of a gateway share. No other crate can reach its fields.
+/// What all handles of a gateway share. The public fields are for the services; see `clippy.toml`.
 pub struct Inner {
     pub node: Node,
     pub reader: Reader,

@@ -26,6 +26,7 @@
 //! carries their revision. The state refuses a change authorized at an older revision, and the gateway then
 //! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one
 //! history. Maintenance mode is such a record too: no command authorized before it is applied after it.
+#![allow(clippy::disallowed_fields, clippy::disallowed_methods, reason = "they are denied to listeners")]
 
 mod activity;
 pub mod audit;

@@ -2,6 +2,7 @@
 //!
 //! [`Services`] builds them. Each holds its own state, and receives a [`Caller`] with each request. Listeners
 //! import the gateway's types from this crate, which does not export [`vaylix_gateway::for_services`].
+#![allow(clippy::disallowed_fields, clippy::disallowed_methods, reason = "they are denied to listeners")]
 
 pub mod archive;
 mod backup;

@@ -15,6 +15,7 @@ use crate::{Identity, Listener, RequestContext};
 
 /// A command that passed the size, login, role and permission checks, with the context of its request. Only
 /// [`Gateway::admit`](crate::Gateway::admit) creates one, and only the gateway executes it.
+#[non_exhaustive]
 pub struct AuthorizedRequest {
     /// Boxed, because a session moves it several times.
     pub authorized: Box<AuthorizedCommand>,

@@ -1,4 +1,4 @@
-//! The gateway over a real node in a directory of its own.
+//! The gateway and its services over a real node in a directory of its own.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
