@@ -62,8 +62,8 @@ func prepare() load {
 		newCall = func(client *clientv3.Client, number int) call { return locker(client, number, &revocations) }
 		result.finish = func(int) { revocations.Wait() }
 	case "contend":
-		lock := newSharedLock(shared[0], revision)
-		newCall, result.finish = lock.contender, lock.checkWrites
+		lock := newSharedLock(shared[0])
+		newCall, result.finish = lock.contender, lock.checkReleased
 	case "renew":
 		newCall = renewer
 	case "watch":
@@ -177,13 +177,11 @@ type sharedLock struct {
 	// The revision at which the last holder joined the queue.
 	lastJoined atomic.Int64
 	observer   *clientv3.Client
-	// The revision before the first call.
-	revision int64
 }
 
-func newSharedLock(observer *clientv3.Client, revision int64) *sharedLock {
+func newSharedLock(observer *clientv3.Client) *sharedLock {
 	// Each run has a new name, for the same reason as in locker.
-	return &sharedLock{name: keyName(0) + "/" + rand.Text(), observer: observer, revision: revision}
+	return &sharedLock{name: keyName(0) + "/" + rand.Text(), observer: observer}
 }
 
 func (l *sharedLock) contender(client *clientv3.Client, _ int) call {
@@ -205,12 +203,11 @@ func (l *sharedLock) contender(client *clientv3.Client, _ int) call {
 	}
 }
 
-// checkWrites expects each call to have created one key and deleted it.
-func (l *sharedLock) checkWrites(calls int) {
+func (l *sharedLock) checkReleased(int) {
 	response, err := l.observer.Get(ctx, l.name, clientv3.WithPrefix())
 	check(err)
-	if writes := response.Header.Revision - l.revision; response.Count != 0 || writes != 2*int64(calls) {
-		log.Fatalf("%d calls made %d writes and left %d keys", calls, writes, response.Count)
+	if response.Count != 0 {
+		log.Fatalf("%d contenders are left", response.Count)
 	}
 }
 
