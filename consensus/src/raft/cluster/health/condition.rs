@@ -15,7 +15,7 @@ pub(crate) struct Condition {
     pub(crate) is_quarantined: bool,
     /// Whether the log lacks an entry that the node knows to be committed.
     pub(crate) lacks_entries: bool,
-    /// Whether the disk has refused the vote, or is taking too long to store it.
+    /// Whether the disk has refused the vote, or takes longer to store it than an election may last.
     pub(crate) cannot_store_vote: bool,
 }
 

@@ -74,7 +74,7 @@ impl Health {
             is_drained: self.drained.load(Ordering::Acquire),
             is_quarantined: self.local.state.is_quarantined(),
             lacks_entries: self.local.lacks_committed_entries(self.local.last_log()),
-            cannot_store_vote: self.local.state.readiness.vote_obstacle(self.disk_timeout()).is_some(),
+            cannot_store_vote: self.local.state.readiness.vote_obstacle(self.vote_timeout()).is_some(),
         }
     }
 

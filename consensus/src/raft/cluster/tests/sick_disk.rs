@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::injected_faults::request_vote;
 use super::trio::{CALM, ENDLESS, HASTY, PATIENCE, Trio, set, until};
 use crate::Obstacle;
+use crate::config::Timing;
 
 /// No election timeout ends here, so the test hangs if a healthy node ever waits for the sick one.
 #[tokio::test]
@@ -82,6 +83,19 @@ async fn a_target_that_cannot_store_its_vote_refuses_the_transfer_until_it_can()
     obstacle.remove();
     until("the node is ready again", || trio.node(1).status().obstacle.is_none().then_some(())).await;
     assert_eq!(trio.node(0).transfer(Some("n1")).await.unwrap(), "n1");
+}
+
+/// The leader repeats its request while the target stores the vote that the first request has caused.
+#[tokio::test]
+async fn a_target_that_stores_its_vote_slowly_does_not_refuse_the_transfer() {
+    let slow = Timing { election_min: HASTY.election_min, ..ENDLESS };
+    let trio = Trio::start([CALM, slow, CALM]).await;
+    let target = trio.rpc_handler(1).0;
+    let readiness = &target.local.state.readiness;
+
+    let _write = readiness.begin_vote_write();
+    until("the write is slow", || readiness.vote_obstacle(slow.election_min)).await;
+    assert_eq!(target.health.condition().reason_to_refuse_transfer(), None);
 }
 
 #[tokio::test]
