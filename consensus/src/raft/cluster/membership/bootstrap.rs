@@ -114,8 +114,7 @@ impl Membership {
     /// Calls the seeds until this time, while this node is the only member. A survivor that was
     /// restored as a cluster of one has no other reason to call the initial members.
     async fn call_seeds(&self, until: Instant) {
-        let config = &self.local.config;
-        let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
+        let has_other_seeds = self.other_seeds().next().is_some();
         while has_other_seeds && self.is_seed() && self.peers.members().len() == 1 && Instant::now() < until {
             // An unreachable seed must not delay the next call to the others.
             let _calls = self.query_seeds();
@@ -234,11 +233,14 @@ impl Membership {
         Ok(())
     }
 
+    pub(super) fn other_seeds(&self) -> impl Iterator<Item = &Seed> {
+        self.local.config.seeds.iter().filter(|seed| seed.name != self.local.config.name)
+    }
+
     /// Asks all other seeds for their identity.
     fn query_seeds(&self) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
         let mut responses = JoinSet::new();
-        let others = self.local.config.seeds.iter().filter(|seed| seed.name != self.local.config.name);
-        for seed in others {
+        for seed in self.other_seeds() {
             let (peers, seed) = (self.peers.clone(), seed.clone());
             let peer = Peer { node: None, address: seed.address.clone() };
             responses.spawn(async move { (seed, peers.query(&peer, PEER_REQUEST_TIME_MAX).await) });

@@ -64,7 +64,7 @@ impl Membership {
             let Some(found) = self.find_leader().await else { return Ok(()) };
             leader = Some(found);
         }
-        leader.take_if(|(_, info)| info.members.iter().any(|listed| listed.node == self.local.id()));
+        leader.take_if(|(_, info)| !self.is_excluded_by(info));
 
         let has_changed = state.set_removed(leader.is_some());
         let Some((leader, info)) = leader else {
@@ -85,6 +85,16 @@ impl Membership {
             );
         }
         Ok(())
+    }
+
+    /// Whether the leader's membership shows that this node is no member.
+    fn is_excluded_by(&self, leader: &NodeInfo) -> bool {
+        let own = self.local.id();
+        if leader.members.iter().any(|listed| listed.node == own) {
+            return false;
+        }
+        // A node without a log asks its seeds again if its addition was lost.
+        !self.peers.members().is_empty() || removed_ids(&leader.members).contains(&own)
     }
 
     /// Whether this node asks a leader that does not list it to add it.
@@ -110,12 +120,20 @@ impl Membership {
         self.is_joining.load(Ordering::Acquire)
     }
 
-    /// Asks the other members for the current leader. Returns it with its own response.
+    /// Asks the other members for the current leader, or the seeds until the first entry or snapshot has named the
+    /// members. Returns the leader with its own response.
     async fn find_leader(&self) -> Option<(MemberEntry, NodeInfo)> {
         let own = self.local.id();
         let query = async |peer: Peer| self.peers.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
-        for known in self.peers.members().into_iter().filter(|listed| listed.node != own) {
-            let Some(found) = query(known.peer()).await else { continue };
+        let members = self.peers.members();
+        let known: Vec<_> = if members.is_empty() {
+            self.other_seeds().map(|seed| Peer { node: None, address: seed.address.clone() }).collect()
+        } else {
+            members.iter().filter(|listed| listed.node != own).map(MemberEntry::peer).collect()
+        };
+
+        for peer in known {
+            let Some(found) = query(peer).await else { continue };
             let Some(listed) = found.leader_entry() else { continue };
             // Only the leader itself is sure to have the newest membership.
             let Some(leader) = query(listed.peer()).await else { continue };

@@ -132,7 +132,7 @@ async fn a_learner_that_is_behind_delays_no_other_join_and_gets_no_vote_after_it
 
 #[tokio::test]
 async fn a_node_that_was_removed_while_it_joined_stays_out_under_the_next_leader() {
-    let mut trio = Trio::start([CALM; 3]).await;
+    let mut trio = Trio::start([CALM, HASTY, CALM]).await;
     trio.node(0).remove("n1").await.unwrap();
     trio.crash(1);
     trio.replace_disk(1, TempDir::new().unwrap());
@@ -155,6 +155,8 @@ async fn a_node_that_was_removed_while_it_joined_stays_out_under_the_next_leader
     }
     // The write commits the addition too.
     trio.set_through(&[0], "w").await;
+    let joining = trio.rpc_handler(1).0;
+    until("n1 has heard the leader", || joining.local.is_initialized().then_some(())).await;
     trio.cut_off(1);
     trio.node(0).remove("n1").await.unwrap();
 
@@ -163,6 +165,8 @@ async fn a_node_that_was_removed_while_it_joined_stays_out_under_the_next_leader
     trio.heal();
     let refusal = ask_to_join(2).await.unwrap_err().to_string();
     assert!(refusal.contains("n1 was removed"), "{refusal}");
+    until("n1 reports its removal", || trio.node(1).is_removed().then_some(())).await;
+    assert!(joining.peers.members().is_empty(), "n1 has got an entry");
     trio.node(2).join("n1", "1").await.expect("an operator can add it again");
 }
 
