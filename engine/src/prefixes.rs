@@ -277,8 +277,7 @@ impl ManagedPrefix {
         let mut nested = String::new();
         vaylix_settings::names_in_json(value).any(|name| {
             // The separator in front is for patterns such as `*/password`.
-            let lowered = b"/".iter().chain(name).map(u8::to_ascii_lowercase);
-            if name.is_ascii() && !patterns.may_match(lowered) {
+            if name.is_ascii() && !patterns.may_match(b"/".iter().chain(name).copied()) {
                 return false;
             }
 
@@ -467,6 +466,35 @@ mod tests {
             let mut rules = PrefixRules::default();
             rules.add_secrets(&Vec::from_iter(usual_patterns(prefix)), true);
             check_masks(prefix, &rules, &rest, &members);
+        }
+    }
+
+    /// Random names rarely match a long pattern, so these are made from the pattern itself.
+    fn matching_name() -> impl Strategy<Value = (String, String)> {
+        let literals = (' '..='~').chain(['é']).filter(|letter| !r#"*?"\"#.contains(*letter));
+        let literal = select(Vec::from_iter(literals.map(String::from)));
+        let part = prop_oneof![
+            6 => (literal.clone(), any::<bool>()).prop_map(|(text, is_raised)| {
+                let name = if is_raised { text.to_uppercase() } else { text.clone() };
+                (text, name)
+            }),
+            1 => literal.clone().prop_map(|name| ("?".to_owned(), name)),
+            1 => prop::collection::vec(literal, 0..3).prop_map(|name| ("*".to_owned(), name.concat())),
+        ];
+        prop::collection::vec(part, 1..16).prop_map(|parts| parts.into_iter().unzip())
+    }
+
+    proptest! {
+        #![proptest_config(crate::random::cases(256))]
+
+        #[test]
+        fn no_name_that_matches_in_another_case_is_skipped((pattern, name) in matching_name()) {
+            let mut rules = PrefixRules::default();
+            rules.add_secrets(&[pattern], true);
+            let all = ManagedPrefixes::only("shop/", &rules);
+
+            assert!(all.is_secret(format!("shop/{name}")));
+            assert!(all.masks("shop/", format!(r#"{{"{name}":1}}"#).as_bytes()));
         }
     }
 

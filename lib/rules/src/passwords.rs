@@ -75,22 +75,28 @@ fn has_address_with_password(value: &str) -> bool {
 
 /// Finds `Password=…` in a connection string, a query or a command, and `password: …` in the lines of a file.
 fn has_password_setting(value: &str) -> bool {
-    let parameters = value.split([';', '&', '?', ' ', '\n']).filter_map(|part| part.split_once('='));
+    // Splitting takes much longer than this search.
+    let assignments = if value.contains('=') { value } else { "" };
+    let parameters = assignments.split([';', '&', '?', ' ', '\n']).filter_map(|part| part.split_once('='));
     let lines = value.lines().filter_map(|line| line.split_once(['=', ':']));
-    parameters.chain(lines.filter(|(name, _)| !name.trim().contains(' '))).any(|(name, value)| {
-        let trimmed = |text: &'_ str| text.trim_matches([' ', '\t', '"', '\'']).to_owned();
-        is_usual_name(trimmed(name).as_bytes()) && !is_harmless(&trimmed(value))
-    })
+    parameters
+        .chain(lines.filter(|(name, _)| !name.trim().contains(' ')))
+        .any(|(name, value)| is_usual_name(unquoted(name).as_bytes()) && !is_harmless(unquoted(value)))
+}
+
+fn unquoted(text: &str) -> &str {
+    text.trim_matches([' ', '\t', '"', '\''])
 }
 
 /// Finds `--password` before its value, in a command or in a list of arguments.
 fn has_password_option(value: &str) -> bool {
-    let words = value.split([' ', '\n', '"', ',', '[', ']']).filter(|word| !word.is_empty());
-    words.clone().zip(words.skip(1)).any(|(option, next)| {
-        option.starts_with("--")
-            && is_usual_name(option.as_bytes())
-            && !next.starts_with('-')
-            && !is_harmless(next)
+    const BREAKS: [char; 6] = [' ', '\n', '"', ',', '[', ']'];
+
+    let starts = value.match_indices("--").map(|(at, _)| at);
+    starts.filter(|at| *at == 0 || value[..*at].ends_with(BREAKS)).any(|at| {
+        let mut words = value[at..].split(BREAKS).filter(|word| !word.is_empty());
+        words.next().is_some_and(|option| is_usual_name(option.as_bytes()))
+            && words.next().is_some_and(|next| !next.starts_with('-') && !is_harmless(next))
     })
 }
 
@@ -117,6 +123,9 @@ mod tests {
             ("args", r#"["--db-password=a"]"#, true),
             ("args", r#"["--password","a"]"#, true),
             ("command", "redis-server --requirepass a", true),
+            ("command", "--verbose --- --token\n a", true),
+            ("command", "--token a", true),
+            ("command", "--token --verbose a--token b --token", false),
             ("config", "db:\n  password: a\n", true),
             ("config", "[db]\npassword = \"a\"\n", true),
             ("storage", "AccountName=shop;AccountKey=a==", true),

@@ -6,7 +6,8 @@
 use crate::glob::Pattern;
 
 const WILDCARDS: [char; 2] = ['*', '?'];
-const GROUPS: usize = u64::BITS as usize;
+/// The two cases of an ASCII letter are this far apart, so they share a [`group`].
+const GROUPS: usize = 32;
 
 /// Patterns that are matched together.
 #[derive(Debug)]
@@ -19,8 +20,8 @@ pub struct PatternSet {
 
 #[derive(Debug)]
 struct Prepared {
-    /// The [`byte_set`] of the literal text.
-    bytes: u64,
+    /// The [`Pairs`] in the literal text.
+    pairs: u64,
     /// The longest text between wildcards. Every match contains it.
     longest_part: Box<str>,
     text: Box<str>,
@@ -47,16 +48,16 @@ impl PatternSet {
         self.open.is_empty() && self.closed.iter().all(Vec::is_empty)
     }
 
-    /// False only if no pattern matches the text with these bytes, or an end of it. Callers can so skip
-    /// building most texts.
+    /// False only if no pattern matches the text with these bytes, or an end of it, in any case of its ASCII
+    /// letters. Callers can so skip building most texts.
     pub fn may_match(&self, text: impl Iterator<Item = u8>) -> bool {
         self.candidates(text).next().is_some()
     }
 
-    /// The patterns that neither the last byte of a text, nor a byte that it lacks, rules out.
+    /// The patterns that neither the last byte of a text, nor a pair of bytes that it lacks, rules out.
     fn candidates(&self, text: impl Iterator<Item = u8>) -> impl Iterator<Item = &Prepared> {
-        let (bytes, last) = text.fold((0, 0), |(set, _), byte| (set | bit(byte), byte));
-        self.closed[group(last)].iter().chain(&self.open).filter(move |prepared| prepared.bytes & !bytes == 0)
+        let Pairs { bits, last_group } = Pairs::of(text);
+        self.closed[last_group].iter().chain(&self.open).filter(move |prepared| prepared.pairs & !bits == 0)
     }
 
     /// Whether a pattern matches the whole of `name`, or the whole of its rest after `skipped_len` bytes.
@@ -79,23 +80,37 @@ impl Prepared {
     fn new(text: &str) -> Self {
         let parts = || text.split(WILDCARDS);
         Self {
-            bytes: parts().fold(0, |all, part| all | byte_set(part)),
+            pairs: parts().fold(0, |all, part| all | Pairs::of(part.bytes()).bits),
             longest_part: parts().max_by_key(|part| part.len()).unwrap_or_default().into(),
             text: text.into(),
         }
     }
 }
 
-/// The bits of all bytes that occur in a text.
-fn byte_set(text: &str) -> u64 {
-    text.bytes().fold(0, |set, byte| set | bit(byte))
+/// The pairs of adjacent bytes in a text. Single bytes would rule out little: a name has most common letters.
+#[derive(Default)]
+struct Pairs {
+    /// A bit for each pair. Many pairs share a bit, which only lets more patterns through to the full match.
+    bits: u64,
+    /// The [`group`] of the last byte.
+    last_group: usize,
 }
 
-/// Four bytes share each group, which only lets more patterns through to the full match.
+impl Pairs {
+    fn of(text: impl Iterator<Item = u8>) -> Self {
+        /// Odd, and spreads the pairs of letters over all bits.
+        const FACTOR: usize = 23;
+
+        let mut groups = text.map(group);
+        let Some(first) = groups.next() else { return Self::default() };
+        groups.fold(Self { bits: 0, last_group: first }, |pairs, group| {
+            let bit = (pairs.last_group * FACTOR + group) % u64::BITS as usize;
+            Self { bits: pairs.bits | 1 << bit, last_group: group }
+        })
+    }
+}
+
+#[inline]
 fn group(byte: u8) -> usize {
     usize::from(byte) % GROUPS
-}
-
-fn bit(byte: u8) -> u64 {
-    1 << group(byte)
 }
