@@ -94,23 +94,22 @@ pub(super) async fn describe(
     let mut values = Values::new(Secrets::new(caller, reveal && !keys_only)?, keys_only);
     let mut key_bytes = 0;
     let mut unmasked = None;
-    let changes = plan.writes.iter().zip(&plan.before).zip(&plan.was_secret);
-    for ((KeyWrite { key, value, expires_at_ms }, before), was_secret) in changes {
+    for (at, KeyWrite { key, value, expires_at_ms }) in plan.writes.iter().enumerate() {
+        let before = &plan.before[at];
         *match (before, value) {
             (None, _) => &mut response.created_count,
             (Some(_), Some(_)) => &mut response.updated_count,
             (Some(_), None) => &mut response.deleted_count,
         } += 1;
-        if let (None, true, Some(after)) = (unmasked, was_secret, value)
-            && !values.secrets.is_secret(key, after)
-        {
-            unmasked = Some(key);
+        if plan.was_secret[at] && value.is_some() && !plan.will_be_secret[at] {
+            unmasked.get_or_insert(key);
         }
         key_bytes += text_len_max(key) + CHANGE_BYTES;
         if key_bytes <= 2 * PAGE_BYTES_MAX {
             let before = before.as_ref().map(|entry| (entry.value(), entry.expires_at_ms()));
-            let (secret, [before, after]) =
-                values.show(key, [before, value.as_deref().map(|value| (value, *expires_at_ms))]);
+            let after = value.as_deref().map(|value| (value, *expires_at_ms));
+            let secret = plan.was_secret[at] || plan.will_be_secret[at];
+            let [before, after] = values.show(key, [before, after], secret);
             let (key, escaped) = fields_of(key);
             response.changes.push(PlannedChange { key, escaped, before, after, secret });
         }
@@ -271,7 +270,8 @@ fn place_of_token(token: &str) -> Option<(u64, Key)> {
 fn change(record: &Record, values: &mut Values) -> HistoryChange {
     let entries = [&record.old, &record.new];
     let contents = entries.map(|entry| entry.as_ref().map(|entry| (entry.value(), entry.expires_at_ms())));
-    let (secret, [before, after]) = values.show(&record.key, contents);
+    let secret = values.is_secret(&record.key, contents);
+    let [before, after] = values.show(&record.key, contents, secret);
     let (key, escaped) = fields_of(&record.key);
     HistoryChange {
         key,
@@ -307,6 +307,9 @@ pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Resu
     })
 }
 
+/// The values before and after a change, each with its deadline.
+type Contents<'a> = [Option<(&'a [u8], Option<u64>)>; 2];
+
 /// Decides which values get into one response.
 struct Values {
     secrets: Secrets,
@@ -319,18 +322,22 @@ impl Values {
         Self { secrets, room_bytes: (!keys_only).then_some(CHANGE_VALUES_BYTES_MAX) }
     }
 
-    /// Whether a key is a secret, and its values before and after a change: both, or neither.
-    fn show(
-        &mut self,
-        key: &[u8],
-        contents: [Option<(&[u8], Option<u64>)>; 2],
-    ) -> (bool, [Option<ShownValue>; 2]) {
-        let values = contents.map(|content| content.map_or(&[][..], |(value, _)| value));
-        let bytes = values.iter().map(|value| value.len()).sum();
-        let left = self.room_bytes.and_then(|room| room.checked_sub(bytes));
-        // The room also bounds the search for secrets inside values.
-        let searched = if left.is_some() { values } else { [&[][..]; 2] };
-        let (is_secret, is_masked) = self.secrets.judge(key, &searched);
+    /// The room that remains after the values of a change; none if they do not fit.
+    fn room_after(&self, contents: Contents<'_>) -> Option<usize> {
+        let bytes = contents.iter().flatten().map(|(value, _)| value.len()).sum();
+        self.room_bytes?.checked_sub(bytes)
+    }
+
+    /// Whether a change is that of a secret. Only values that fit are searched, so the room bounds that work.
+    fn is_secret(&self, key: &[u8], contents: Contents<'_>) -> bool {
+        let searched = if self.room_after(contents).is_some() { contents } else { [None; 2] };
+        self.secrets.is_secret(key, &searched.map(|content| content.unwrap_or_default().0))
+    }
+
+    /// The values before and after a change: both, or neither.
+    fn show(&mut self, key: &[u8], contents: Contents<'_>, is_secret: bool) -> [Option<ShownValue>; 2] {
+        let left = self.room_after(contents);
+        let is_masked = is_secret && !self.secrets.reveal(key);
         if !(is_masked && self.secrets.has_secret_name(key)) {
             self.room_bytes = left.or(self.room_bytes);
         }
@@ -343,6 +350,6 @@ impl Values {
             size_bytes: (!is_masked).then_some(value.len() as u64),
             expires_at_ms: deadline.unwrap_or(0),
         };
-        (is_secret, contents.map(|content| content.map(show)))
+        contents.map(|content| content.map(show))
     }
 }

@@ -19,16 +19,20 @@ impl Secrets {
 
     /// For a key and its values in the response: whether it is a secret, and whether the values are masked.
     pub(super) fn judge(&mut self, key: &[u8], values: &[&[u8]]) -> (bool, bool) {
-        let is_secret = values.iter().any(|value| self.prefixes.masks(key, value));
-        if let Some(revealed) = self.revealed.as_mut().filter(|_| is_secret) {
-            revealed.push(Shown(key).to_string());
-        }
-        (is_secret, is_secret && self.revealed.is_none())
+        let is_secret = self.is_secret(key, values);
+        (is_secret, is_secret && !self.reveal(key))
     }
 
-    /// Whether this value of a key is a secret.
-    pub(super) fn is_secret(&self, key: &[u8], value: &[u8]) -> bool {
-        self.prefixes.masks(key, value)
+    /// Whether one of these values of a key is a secret.
+    pub(super) fn is_secret(&self, key: &[u8], values: &[&[u8]]) -> bool {
+        values.iter().any(|value| self.prefixes.masks(key, value))
+    }
+
+    /// Notes a secret for the audit. Returns false if the client has not asked for secrets.
+    pub(super) fn reveal(&mut self, key: &[u8]) -> bool {
+        let Some(revealed) = &mut self.revealed else { return false };
+        revealed.push(Shown(key).to_string());
+        true
     }
 
     /// Whether a key is a secret whatever its value.

@@ -1,5 +1,6 @@
 //! Authorizes, executes and audits a plan.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use vaylix_consensus::ProposeError;
@@ -144,7 +145,14 @@ impl Planning {
                 )));
             }
         }
-        let ignores_secrets = self.request.ignores_secrets;
-        Planner { root, identity, now_ms, cluster_id: self.cluster_id, ignores_secrets }.plan(&self.request)
+        let planner = Planner {
+            root,
+            identity,
+            now_ms,
+            cluster_id: self.cluster_id,
+            ignores_secrets: self.request.ignores_secrets,
+            searched: RefCell::default(),
+        };
+        planner.plan(&self.request)
     }
 }

@@ -1,7 +1,8 @@
 //! Makes a plan: the writes after which the keys match a [`PlanSource`].
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
@@ -149,8 +150,10 @@ pub struct Plan {
     pub writes: Arc<Vec<KeyWrite<'static>>>,
     /// For each write: the present entry of its key.
     pub before: Vec<Option<Entry>>,
-    /// For each write, whether the present value is a secret. Searching a value is costly, so it is done once.
+    /// For each write, whether the value in `before` is a secret. Searching a value is costly, so it is done once.
     pub was_secret: Vec<bool>,
+    /// For each write, whether the new value is a secret.
+    pub will_be_secret: Vec<bool>,
     /// Keys of the source that need no change.
     pub unchanged_count: u64,
     /// Changes that no history records.
@@ -298,6 +301,8 @@ pub(super) struct Planner<'a> {
     pub(super) cluster_id: [u8; 16],
     /// See [`PlanRequest::ignores_secrets`].
     pub(super) ignores_secrets: bool,
+    /// The results of [`Self::is_secret`] so far, by key.
+    pub(super) searched: RefCell<HashMap<&'a [u8], bool>>,
 }
 
 impl<'a> Planner<'a> {
@@ -362,7 +367,12 @@ impl<'a> Planner<'a> {
                 Shown(key)
             )));
         }
-        let hash = self.hash(prefix, &keys);
+        let prefixes = self.root.key_history().prefixes();
+        let is_masked = |(key, content): &(&[u8], Content<'_>)| {
+            content.is_some_and(|(value, _)| prefixes.masks(key, value))
+        };
+        let will_be_secret: Vec<_> = keys.iter().map(is_masked).collect();
+        let hash = self.hash(prefix, &keys, &will_be_secret);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
             return Err(conflict(
                 "the changes do not match the plan, which was created from different input or on another cluster",
@@ -385,12 +395,13 @@ impl<'a> Planner<'a> {
             revision,
             prefix: prefix.to_owned(),
             writes: Arc::new(keys.iter().map(write).collect()),
-            before: keys.iter().map(|(key, _)| self.root.get(key, self.now_ms).cloned()).collect(),
+            before: keys.iter().map(|(key, _)| self.present_entry(key).cloned()).collect(),
             unchanged_count: (wanted_count - keys.len()) as u64,
             unrecorded_count: self.count_unrecorded(&keys),
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
             refusal: placeholder_refusal.or_else(|| Self::secrets_refusal(request, &keys, &was_secret)),
             was_secret,
+            will_be_secret,
             kept_secrets: kept_secrets.into_iter().map(|key| Shown(key).to_string()).collect(),
             skipped_count,
             skipped_keys,
@@ -433,7 +444,8 @@ impl<'a> Planner<'a> {
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
             let old = present.map(|(old, _)| old);
-            if prefixes.masks(key, old.unwrap_or(value)) {
+            let is_secret = if old.is_some() { self.is_secret(key) } else { prefixes.masks(key, value) };
+            if is_secret {
                 let is_ignored = self.is_ignored(key);
                 // Empty variants and templates are usual in a flag, so only `${NAME}` counts there.
                 let flag_name = pauses::flag_name(self.root, key);
@@ -504,7 +516,7 @@ impl<'a> Planner<'a> {
         // A key whose old deadline has passed was renewed since, and the source has it.
         let is_lacking = |key: &[u8]| !given.contains(key) && !expired.contains(key);
         for entry in seen.filter(|entry| prunes && is_lacking(entry.key_bytes())) {
-            if keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value()) {
+            if keeps_secrets && self.is_secret(entry.key_bytes()) {
                 wanted.kept_secrets.push(entry.key_bytes());
             } else {
                 wanted.keys.push((entry.key_bytes(), None));
@@ -589,7 +601,7 @@ impl<'a> Planner<'a> {
             let keys = name_some(erased.iter().map(|record| format!("{:?}", record.key)));
             return Err(history_unavailable(format_args!("the old values of {keys} were erased")));
         }
-        let has_changed = |record: &&&Arc<Record>| {
+        let has_changed = |record: &&&'a Arc<Record>| {
             let present = self.content(self.recorded_entry(&record.key));
             [&record.new, &record.old].iter().all(|then| self.content(then.as_ref()) != present)
         };
@@ -668,8 +680,9 @@ impl<'a> Planner<'a> {
 
     /// Whether the key exists, and its present value is masked.
     fn is_secret(&self, key: &[u8]) -> bool {
-        let prefixes = self.root.key_history().prefixes();
-        self.present(key).is_some_and(|(value, _)| prefixes.masks(key, value))
+        let Some(entry) = self.present_entry(key) else { return false };
+        let search = || self.root.key_history().prefixes().masks(key, entry.value());
+        *self.searched.borrow_mut().entry(entry.key_bytes()).or_insert_with(search)
     }
 
     /// Whether the key is an existing secret that the plan has to leave alone.
@@ -683,8 +696,12 @@ impl<'a> Planner<'a> {
     }
 
     /// A key with a lease counts as missing, so that a plan leaves locks alone.
+    fn present_entry(&self, key: &[u8]) -> Option<&'a Entry> {
+        self.root.get(key, self.now_ms).filter(|entry| !has_lease(entry))
+    }
+
     fn present(&self, key: &[u8]) -> Content<'a> {
-        self.content(self.root.get(key, self.now_ms).filter(|entry| !has_lease(entry)))
+        self.content(self.present_entry(key))
     }
 
     fn content(&self, entry: Option<&'a Entry>) -> Content<'a> {
@@ -863,22 +880,20 @@ impl<'a> Planner<'a> {
 
     /// Ties a plan to its cluster and its changes. Ids get into logs, so the salt of the prefix keeps secret
     /// values from being guessed.
-    fn hash(&self, prefix: &str, keys: &[(&[u8], Content<'_>)]) -> String {
+    fn hash(&self, prefix: &str, keys: &[(&[u8], Content<'_>)], will_be_secret: &[bool]) -> String {
         let mut hash = Sha256::new_with_prefix(self.cluster_id);
         let mut add = |part: &[u8]| {
             hash.update((part.len() as u64).to_le_bytes());
             hash.update(part);
         };
         add(prefix.as_bytes());
-        for (key, content) in keys {
+        for ((key, content), is_secret) in keys.iter().zip(will_be_secret) {
             add(key);
             add(&[u8::from(content.is_some())]);
             if let Some((value, deadline)) = content {
-                let prefixes = self.root.key_history().prefixes();
-                let salt = prefixes
-                    .deciding(key)
-                    .filter(|_| prefixes.masks(key, value))
-                    .map(|managed| managed.rules.salt);
+                let managed =
+                    if *is_secret { self.root.key_history().prefixes().deciding(key) } else { None };
+                let salt = managed.map(|managed| managed.rules.salt);
                 add(salt.unwrap_or_default().map(u64::to_le_bytes).as_flattened());
                 add(value);
                 add(&deadline.unwrap_or(0).to_le_bytes());
