@@ -96,7 +96,7 @@ pub(crate) const TRANSACTION_ANSWER_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 10
 pub(crate) const PREVIEW_BYTES_MAX: usize = 160;
 pub(crate) const DELIMITERS_MAX: usize = 8;
 
-/// Size of a gRPC response.
+/// The size of a response that gRPC clients accept by default. Only a page with a larger key exceeds it.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Length of the `authorization` header: room for a JWT as a bearer token.

@@ -449,7 +449,8 @@ impl Client {
                 request.set_timeout(timeout);
             }
             let answer = async {
-                let mut grpc = Grpc::new(node.channel.clone());
+                // A restored key can exceed the default limit by itself.
+                let mut grpc = Grpc::new(node.channel.clone()).max_decoding_message_size(usize::MAX);
                 let ready = grpc.ready().await;
                 ready.map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
                 method(grpc, request).await

@@ -29,7 +29,7 @@ use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::health;
 use crate::lifecycle::Lifecycle;
-use crate::limits::{BODY_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::limits::BODY_BYTES_MAX;
 use crate::room::MessageLen;
 use crate::service::{audit, backup, cluster, maintenance, watch};
 
@@ -110,8 +110,7 @@ async fn call(kind: Kind, mut request: Request<Body>) -> Result<Response, Infall
     };
     let bytes_max =
         if let Kind::Unary(operation) = kind { operation.body_bytes_max() } else { BODY_BYTES_MAX };
-    let mut grpc =
-        Grpc::new(EncodedMessages).apply_max_message_size_config(Some(bytes_max), Some(RESPONSE_BYTES_MAX));
+    let mut grpc = Grpc::new(EncodedMessages).max_decoding_message_size(bytes_max);
     let response = match kind {
         Kind::Unary(operation) => {
             let run = |request: GrpcRequest<Bytes>| {

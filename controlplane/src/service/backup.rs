@@ -194,6 +194,7 @@ pub(crate) async fn restore(
         },
         deleted_key_count: restored.deleted_key_count,
         with_credentials,
+        warnings: restored.warnings,
     })
 }
 

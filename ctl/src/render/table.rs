@@ -6,6 +6,8 @@ use super::is_unseen;
 
 /// Spaces between two columns.
 const GAP: usize = 2;
+/// A wider cell does not widen its column, so that one huge key is not repeated as padding in every row.
+const COLUMN_WIDTH_MAX: usize = 1024;
 
 /// Headings and rows; each column is as wide as its widest cell. Cells without a heading are omitted. No line feed at
 /// the end.
@@ -13,6 +15,7 @@ pub(crate) fn table(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>)
     let rows: Vec<_> = rows.into_iter().collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| visible(cell).width());
+        let cells = cells.filter(|width| *width <= COLUMN_WIDTH_MAX);
         cells.chain([heads[column].width()]).max().unwrap_or_default()
     };
     let widths: Vec<_> = (0..heads.len()).map(width).collect();

@@ -36,6 +36,10 @@ pub struct Checked {
     pub live_count: u64,
     /// The times for which `live_count` holds, in unix milliseconds: until the next entry expires.
     pub live_count_holds_ms: Range<u64>,
+    /// The length of the longest key that has not expired.
+    pub key_bytes_max: usize,
+    /// The length of the longest value that has not expired.
+    pub value_bytes_max: usize,
 }
 
 /// Reads a document and checks all of it. `now_ms` (unix milliseconds) decides which entries are live.
@@ -118,7 +122,8 @@ pub fn check_content(source: &mut dyn Read, now_ms: u64) -> Result<CheckedConten
         etcd_leases: members.etcd_leases.map(Into::into),
     };
     let live_count_holds_ms = now_ms..count.next_deadline_ms.unwrap_or(u64::MAX);
-    Ok(CheckedContent(Checked { summary, live_count: count.live, live_count_holds_ms }))
+    let Findings { live: live_count, key_bytes_max, value_bytes_max, .. } = count;
+    Ok(CheckedContent(Checked { summary, live_count, live_count_holds_ms, key_bytes_max, value_bytes_max }))
 }
 
 /// Passes the entries of a checked document to `each`, in their order, expired ones included, until it returns false.
@@ -332,6 +337,8 @@ impl<'de> Visitor<'de> for Entries<'_, '_> {
 #[derive(Default)]
 struct Findings {
     live: u64,
+    key_bytes_max: usize,
+    value_bytes_max: usize,
     /// The earliest deadline of a live entry.
     next_deadline_ms: Option<u64>,
     /// The error in the first invalid entry.
@@ -346,6 +353,8 @@ impl Findings {
             Ok(entry) => {
                 if is_live(entry.expires_at_ms, now_ms) {
                     self.live += 1;
+                    self.key_bytes_max = self.key_bytes_max.max(entry.key.len());
+                    self.value_bytes_max = self.value_bytes_max.max(entry.value.len());
                     self.next_deadline_ms =
                         self.next_deadline_ms.into_iter().chain(entry.expires_at_ms).min();
                 }

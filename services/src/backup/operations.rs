@@ -9,7 +9,7 @@ use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck, 
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
 use vaylix_gateway::for_services::{AuditDetails, AuthorizedCommand, Operation, memory};
-use vaylix_gateway::{AuthorizedRequest, CallError, CallFuture, Caller, RequestContext, errors};
+use vaylix_gateway::{AuthorizedRequest, CallError, CallFuture, Caller, Limits, RequestContext, errors};
 use vaylix_policy::check_not_by_token;
 use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Reply, Text};
 
@@ -85,6 +85,8 @@ pub struct Restored {
     pub prefixes: PrefixPlan,
     /// The present keys that the restore would delete. Only set for [`RestoreMode::CheckAndCount`].
     pub deleted_key_count: Option<u64>,
+    /// The size limits that the entries exceed.
+    pub warnings: Vec<String>,
 }
 
 /// A backup that a client uploads.
@@ -201,7 +203,7 @@ impl Backups {
             let is_check = mode != RestoreMode::Execute;
             let dump = Dump::File(path.clone());
             let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
-            let AuthorizedRequest { authorized, mut context } = caller.authorize(command).await?;
+            let AuthorizedRequest { authorized, mut context, .. } = caller.authorize(command).await?;
             if scope >= RestoreScope::Prefixes && !is_check {
                 let details = details_of(&path, scope.audit_detail());
                 context.set_audit_details(Some(AuditDetails::new("restore", &details)));
@@ -239,6 +241,7 @@ impl Backups {
         // Invalid users and a lack of memory refuse the restore before anything changes.
         let mut changes = access.map(|access| plan_users(caller, access, with_credentials)).transpose()?;
         memory::check_restore(&self.gateway, summary.byte_len).await?;
+        let warnings = size_warnings(backup.checked(), self.gateway.limits());
         let conflicts = self.prefix_conflicts(caller, &summary, scope)?;
         let quotas = match conflicts {
             Some(conflicts) => conflicts.quotas_to_set(&summary.quotas, &self.gateway.root().await?),
@@ -265,7 +268,7 @@ impl Backups {
             changes = Some(restored.await.map_err(errors::after_keys)?);
         }
         let deleted_key_count = forecast.and_then(|forecast| forecast.deleted_key_count);
-        Ok(Restored { reply, summary, changes, prefixes, deleted_key_count })
+        Ok(Restored { reply, summary, changes, prefixes, deleted_key_count, warnings })
     }
 
     /// How a restore treats the present settings of prefixes. None if it restores no settings.
@@ -402,6 +405,21 @@ impl Backups {
             Ok(())
         })
     }
+}
+
+/// A restore enforces no size limit, because the cluster may have stored its entries under higher ones.
+fn size_warnings(backup: &Checked, limits: &Limits) -> Vec<String> {
+    let sizes = [
+        ("key", backup.key_bytes_max, limits.key_bytes_max),
+        ("value", backup.value_bytes_max, limits.value_bytes_max),
+    ];
+    let warning = |(part, len, limit)| {
+        format!(
+            "the longest {part} in the backup has {len} bytes, but the limit is {limit} (--max-{part}-bytes): \
+             it is restored, but clients may be unable to read or write it"
+        )
+    };
+    sizes.into_iter().filter(|(_, len, limit)| len > limit).map(warning).collect()
 }
 
 /// What a restore of these users would change.

@@ -33,6 +33,9 @@ pub const RESPONSE_BYTES_PER_VALUE_BYTE: usize = 3;
 /// Bytes of keys and values that one page of a search in values examines, beside its first key.
 const SEARCHED_BYTES_MAX: usize = 8 << 20;
 
+/// The position after a longer key is shortened, because the request for the next page must contain it.
+const POSITION_BYTES_MAX: usize = 1024;
+
 /// Selects keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyChoice {
@@ -94,7 +97,7 @@ pub struct KeyPage {
     pub origins: Vec<Option<Arc<Origin>>>,
     /// The prefixes of the folders in their order, each with its number of keys.
     pub folders: Vec<(Text, u64)>,
-    /// The key or folder after which the next page starts; none on the last page.
+    /// The position after which the next page starts; none on the last page.
     pub next_after: Option<Key>,
     /// The number of keys, for [`KeyOutput::Count`] and beside folders.
     pub count: Option<u64>,
@@ -106,7 +109,7 @@ pub struct KeyPage {
 pub fn get(caller: &mut Caller, key: Text) -> CallFuture<'_, Option<KeyRecord>> {
     Box::pin(async move {
         let command = Command::Get { key: key.clone() };
-        let AuthorizedRequest { mut authorized, context } = caller.authorize(command).await?;
+        let AuthorizedRequest { mut authorized, context, .. } = caller.authorize(command).await?;
         let found = find(&caller.gateway, &caller.client, &key).await;
         let found = caller.gateway.reauthorize(&mut authorized).and(found);
         let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
@@ -255,7 +258,7 @@ fn page(
             || searched_bytes > SEARCHED_BYTES_MAX
             || (bytes + listed_bytes > bytes_max && !page.keys.is_empty());
         if is_full {
-            page.next_after = passed.map(|last| last.key_bytes().into());
+            page.next_after = passed.map(|last| position_between(last.key_bytes(), entry.key_bytes()));
             break;
         }
         passed = Some(entry);
@@ -275,9 +278,35 @@ fn page(
     Ok(page)
 }
 
+/// A position at or after `last`, and before `next`: `last` itself, unless it is long and can be shortened.
+fn position_between(last: &[u8], next: &[u8]) -> Key {
+    let common_len = last.iter().zip(next).take_while(|(one, other)| one == other).count();
+    // Whatever follows the first difference, the position stays before `next`.
+    let kept_len = POSITION_BYTES_MAX.max(common_len + 1);
+    match (kept_len..last.len()).find(|at| last[*at] < u8::MAX) {
+        Some(at) => [&last[..at], &[u8::MAX]].concat().into(),
+        None => last.into(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_position_after_a_long_key_skips_and_repeats_no_key() {
+        let long = |byte: u8, end: &[u8]| [&[byte; 2 * POSITION_BYTES_MAX][..], end].concat();
+        for (last, next, len) in [
+            (b"a/1".to_vec(), b"b".to_vec(), 3),
+            (long(b'a', b""), b"b".to_vec(), POSITION_BYTES_MAX + 1),
+            (long(b'a', b""), long(b'a', b"\0"), 2 * POSITION_BYTES_MAX),
+            (long(b'a', b"a\xffzzz"), long(b'a', b"b"), 2 * POSITION_BYTES_MAX + 3),
+        ] {
+            let position = position_between(&last, &next);
+            assert!(last[..] <= *position && *position < next[..]);
+            assert_eq!(position.len(), len);
+        }
+    }
 
     #[test]
     fn the_required_permission_covers_every_listed_key() {

@@ -477,8 +477,9 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool, own_lo
             keys(count)
         ),
     };
+    let warnings: String = plan.warnings.iter().map(|warning| format!("\nwarning: {warning}")).collect();
     let keys = format!(
-        "all keys in the cluster will be replaced by the {} of {label}{lacking}{leased}",
+        "all keys in the cluster will be replaced by the {} of {label}{lacking}{leased}{warnings}",
         entries(plan.entry_count)
     );
     let Some(access) = plan.access.map(|access| restored_access_text(access, plan)) else {
