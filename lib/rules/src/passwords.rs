@@ -1,7 +1,10 @@
 //! How passwords are told from other values.
 
+use std::sync::LazyLock;
+
 use serde_json::Value;
 
+use crate::pattern_set::PatternSet;
 use crate::secrets::{USUAL_ENDINGS, USUAL_FOLDERS, USUAL_WORD};
 
 /// Endings that get no pattern, because a prefix has at most 32, and needs some of its own.
@@ -9,6 +12,18 @@ const RARE_ENDINGS: [&str; 5] = ["requirepass", "accountkey", "master?key", "api
 
 /// The usual separators of names.
 const SEPARATORS: [char; 4] = ['/', '.', ':', '_'];
+
+/// What ends a parameter of a connection string, a query or a command.
+const PARAMETER_BREAKS: [char; 5] = [';', '&', '?', ' ', '\n'];
+
+/// What ends a word of a command or of a list of arguments.
+const WORD_BREAKS: [char; 6] = [' ', '\n', '"', ',', '[', ']'];
+
+/// Every usual name matches one of these. They rule out most other names quickly.
+static USUAL_NAMES: LazyLock<PatternSet> = LazyLock::new(|| {
+    let endings = USUAL_ENDINGS.iter().chain(&RARE_ENDINGS).chain([&USUAL_WORD]);
+    PatternSet::new(endings.map(|ending| format!("*{ending}")))
+});
 
 /// Whether an export must refuse this value, unless a pattern masks it or the user asks for secrets.
 #[must_use]
@@ -53,6 +68,10 @@ pub fn is_harmless(text: &str) -> bool {
 }
 
 fn is_usual_name(name: &[u8]) -> bool {
+    USUAL_NAMES.may_match(name.iter().copied()) && has_usual_ending(name)
+}
+
+fn has_usual_ending(name: &[u8]) -> bool {
     let ends_with = |ending: &&str| {
         let mut pairs = ending.bytes().rev().zip(name.iter().rev());
         name.len() >= ending.len()
@@ -75,13 +94,20 @@ fn has_address_with_password(value: &str) -> bool {
 
 /// Finds `Password=…` in a connection string, a query or a command, and `password: …` in the lines of a file.
 fn has_password_setting(value: &str) -> bool {
-    // Splitting takes much longer than this search.
-    let assignments = if value.contains('=') { value } else { "" };
-    let parameters = assignments.split([';', '&', '?', ' ', '\n']).filter_map(|part| part.split_once('='));
     let lines = value.lines().filter_map(|line| line.split_once(['=', ':']));
-    parameters
+    parameters(value)
         .chain(lines.filter(|(name, _)| !name.trim().contains(' ')))
         .any(|(name, value)| is_usual_name(unquoted(name).as_bytes()) && !is_harmless(unquoted(value)))
+}
+
+/// The names and values of all parameters. Searching for `=` is faster than splitting the whole text.
+fn parameters(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
+    std::iter::from_fn(move || {
+        let (before, after) = text.split_once('=')?;
+        let (value, rest) = after.split_once(PARAMETER_BREAKS).unwrap_or((after, ""));
+        text = rest;
+        Some((before.rsplit(PARAMETER_BREAKS).next()?, value))
+    })
 }
 
 fn unquoted(text: &str) -> &str {
@@ -90,19 +116,57 @@ fn unquoted(text: &str) -> &str {
 
 /// Finds `--password` before its value, in a command or in a list of arguments.
 fn has_password_option(value: &str) -> bool {
-    const BREAKS: [char; 6] = [' ', '\n', '"', ',', '[', ']'];
+    options(value).any(|(option, next)| {
+        is_usual_name(option.as_bytes()) && !next.starts_with('-') && !is_harmless(next)
+    })
+}
 
-    let starts = value.match_indices("--").map(|(at, _)| at);
-    starts.filter(|at| *at == 0 || value[..*at].ends_with(BREAKS)).any(|at| {
-        let mut words = value[at..].split(BREAKS).filter(|word| !word.is_empty());
-        words.next().is_some_and(|option| is_usual_name(option.as_bytes()))
-            && words.next().is_some_and(|next| !next.starts_with('-') && !is_harmless(next))
+/// The words that begin with `--`, each with the word after it.
+fn options(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let starts = text.match_indices('-').map(|(at, _)| text.split_at(at));
+    starts.filter_map(|(before, rest)| {
+        let is_option = rest.starts_with("--") && (before.is_empty() || before.ends_with(WORD_BREAKS));
+        if !is_option {
+            return None;
+        }
+        let mut words = rest.split(WORD_BREAKS).filter(|word| !word.is_empty());
+        Some((words.next()?, words.next()?))
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
     use super::*;
+
+    proptest! {
+        #![proptest_config(crate::random::cases(512))]
+
+        #[test]
+        fn the_searches_find_what_splitting_the_whole_text_finds(
+            parts in prop::collection::vec(select(&["a", "é", "-", "--", "=", " ", "&", ","][..]), 0..12),
+        ) {
+            let text = parts.concat();
+            let assignments = text.split(PARAMETER_BREAKS).filter_map(|part| part.split_once('='));
+            assert_eq!(Vec::from_iter(parameters(&text)), Vec::from_iter(assignments));
+
+            let words = text.split(WORD_BREAKS).filter(|word| !word.is_empty());
+            let pairs = words.clone().zip(words.skip(1)).filter(|(word, _)| word.starts_with("--"));
+            assert_eq!(Vec::from_iter(options(&text)), Vec::from_iter(pairs));
+        }
+    }
+
+    #[test]
+    fn no_usual_ending_is_ruled_out() {
+        for ending in USUAL_ENDINGS.iter().chain(&RARE_ENDINGS).chain([&USUAL_WORD]) {
+            for name in [ending.replace('?', "-"), format!("Db.{}", ending.replace('?', "_").to_uppercase())]
+            {
+                assert!(is_usual_name(name.as_bytes()), "{name}");
+            }
+        }
+    }
 
     #[test]
     fn passwords_are_told_from_other_values() {
