@@ -108,7 +108,7 @@ pub(super) fn to_response(answer: &impl Serialize) -> Response {
 
 /// The JSON form of a message.
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
-    match serde_json::to_vec(message) {
+    match vaylix_http::to_json(message) {
         Ok(body) => Ok(body.into()),
         Err(error) => Err(ApiError::new(Code::CorruptedPayload, format!("corrupted payload: {error}"))),
     }
