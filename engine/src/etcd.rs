@@ -26,7 +26,7 @@ pub const DEPTH_MAX: usize = 40;
 const SHALLOW_DEPTH_MAX: usize = 8;
 
 /// The keys from `key` up to before `end`, by their bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Span {
     /// The first key.
     pub key: Bytes,

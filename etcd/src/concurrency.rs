@@ -5,6 +5,7 @@
 //! own node, for the key that was created before its own.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -225,7 +226,7 @@ impl Changes {
                 self.notices = self.watches.next()?.into_iter();
             }
             match self.notices.next() {
-                Some(Notice::Events { events, .. }) => self.events = events.into_iter(),
+                Some(Notice::Events { events, .. }) => self.events = Arc::unwrap_or_clone(events).into_iter(),
                 Some(_) => return Ok(None),
                 None if self.watches.is_busy() => tokio::task::yield_now().await,
                 None => tokio::select! {

@@ -80,9 +80,7 @@ async fn serve(stream: &mut Stream<'_>, mut incoming: Incoming) -> Result<()> {
             }
         }
         let has_sent = stream.send_next().await?;
-        if !stream.watches.is_busy() {
-            stream.batch.forget_events();
-        } else if !has_sent {
+        if !has_sent && stream.watches.is_busy() {
             tokio::task::yield_now().await;
         }
     }
@@ -171,8 +169,8 @@ impl Stream<'_> {
             |events: &[KeyEvent]| events.iter().map(KeyEvent::bytes).sum::<usize>() <= BATCHED_BYTES_MAX;
         for notice in notices {
             match notice {
-                Notice::Events { id, revision, events } if self.outgoing.is_grpc() && is_small(&events) => {
-                    self.batch.push(&self.response(id, revision), &events)?;
+                Notice::Events { ids, revision, events } if self.outgoing.is_grpc() && is_small(&events) => {
+                    self.batch.push(self.response(ANY_ID, revision), &ids, &events)?;
                 }
                 notice => {
                     self.batch.send(self.outgoing).await?;
@@ -186,15 +184,11 @@ impl Stream<'_> {
 
     async fn send(&mut self, notice: Notice) -> Result<()> {
         let response = match notice {
-            Notice::Events { id, revision, events } => {
-                let mut rest = &events[..];
-                while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(rest)).flatten() {
-                    let head = WatchResponse { fragment: true, ..self.response(id, revision) };
-                    self.outgoing.send_events(head, &rest[..len]).await?;
-                    rest = &rest[len..];
+            Notice::Events { ids, revision, events } => {
+                for id in ids {
+                    self.send_events(id, revision, &events).await?;
                 }
-                let head = self.response(id, revision);
-                return self.outgoing.send_events(head, rest).await;
+                return Ok(());
             }
             Notice::Progress(revision) => self.response(NO_WATCH, revision),
             Notice::Compacted { id, floor } => {
@@ -205,6 +199,16 @@ impl Stream<'_> {
             }
         };
         self.outgoing.send(&response).await
+    }
+
+    async fn send_events(&mut self, id: i64, revision: u64, mut events: &[KeyEvent]) -> Result<()> {
+        while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(events)).flatten() {
+            let head = WatchResponse { fragment: true, ..self.response(id, revision) };
+            self.outgoing.send_events(head, &events[..len]).await?;
+            events = &events[len..];
+        }
+        let head = self.response(id, revision);
+        self.outgoing.send_events(head, events).await
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {

@@ -55,7 +55,7 @@ impl BatchReader {
         let bytes_max = FRAME_BYTES.min(frame_len_max.saturating_sub(PushFrame::OVERHEAD_BYTES));
         let (cost, mut work, mut is_full) = (pattern.cost(), 0, false);
         let stretch = loop {
-            let stretch = unread.read(history, self.position, |_, event| {
+            let stretch = unread.read(history, self.position, |event| {
                 if work >= TURN_WORK {
                     return false;
                 }

@@ -122,11 +122,21 @@ impl Hub {
 
     pub fn remove(&self, slot: &Slot) {
         self.transfers.leave(slot);
-        let mut registry = self.registry.lock();
-        if registry.slots.remove(&slot.interest.span, slot.id) {
-            self.open.fetch_sub(1, Ordering::AcqRel);
-            registry.usage.remove(&slot.interest.user, bytes_of_watch(&slot.interest));
+        if self.silence(slot) {
+            self.release(slot);
         }
+    }
+
+    /// Stops waking a slot. Its watch counts towards the limits until it is [released](Self::release), so that
+    /// another slot can serve it. Returns whether the hub had the slot.
+    pub fn silence(&self, slot: &Slot) -> bool {
+        self.registry.lock().slots.remove(&slot.interest.span, slot.id)
+    }
+
+    /// Stops counting one watch that has the user and the keys of this slot.
+    pub fn release(&self, slot: &Slot) {
+        self.registry.lock().usage.remove(&slot.interest.user, bytes_of_watch(&slot.interest));
+        self.open.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// What a watch has to read. Only later marks wake it again, so it must read on until it reaches the end of

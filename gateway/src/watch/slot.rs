@@ -156,13 +156,12 @@ pub struct Unread {
 }
 
 impl Unread {
-    /// As [`History::read`] of [`EVENTS_AT_ONCE`] events, but skips those that cannot match. `visit` also gets
-    /// the number of each event.
+    /// As [`History::read`] of [`EVENTS_AT_ONCE`] events, but skips those that cannot match.
     pub fn read(
         &self,
         history: &History,
         mut position: u64,
-        mut visit: impl FnMut(u64, &Event) -> bool,
+        mut visit: impl FnMut(&Event) -> bool,
     ) -> Result<Stretch, ResyncReason> {
         let mut left = EVENTS_AT_ONCE;
         loop {
@@ -173,7 +172,7 @@ impl Unread {
             let stretch = history.read(position, len, |event| {
                 #[cfg(any(test, feature = "testing"))]
                 crate::tests::costs::count(|costs| costs.events_read += 1);
-                let has_room = visit(position, event);
+                let has_room = visit(event);
                 position += u64::from(has_room);
                 left -= 1;
                 has_room

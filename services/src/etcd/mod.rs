@@ -16,6 +16,7 @@ mod signed_uses;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod watch_cursor;
 mod watches;
 
 use std::sync::{Arc, OnceLock};
@@ -52,7 +53,8 @@ pub use vaylix_engine::state::Listing;
 pub use vaylix_engine::state::budget::OverBudget;
 
 pub use self::signed_token::LastToken;
-pub use self::watches::{EventId, KeyEvent, Notice, SpanWatches, Subject};
+pub use self::watch_cursor::{KeyEvent, Subject};
+pub use self::watches::{Notice, SpanWatches};
 pub use vaylix_gateway::for_services::TOKEN_TTL_DEFAULT;
 
 /// How long a call waits for a leader, and the pause between its attempts.

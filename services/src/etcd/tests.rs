@@ -1,6 +1,7 @@
 //! What watches and locks cost, in steps. Each test runs on one thread.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 
@@ -99,8 +100,9 @@ async fn notices(watches: &mut SpanWatches, count: usize) -> Vec<Notice> {
 
 /// The id of the watch, and the revisions of the events.
 fn events_of(notice: &Notice) -> (i64, Vec<u64>) {
-    let Notice::Events { id, events, .. } = notice else { panic!("{notice:?}") };
-    (*id, events.iter().map(|event| event.current().modified).collect())
+    let Notice::Events { ids, events, .. } = notice else { panic!("{notice:?}") };
+    assert_eq!(ids.len(), 1);
+    (ids[0], events.iter().map(|event| event.current().modified).collect())
 }
 
 #[tokio::test]
@@ -121,7 +123,8 @@ async fn neither_a_new_watch_nor_an_event_looks_at_the_other_watches_of_a_stream
     let revision = fixture.put("k/7", 0).await;
     watches.request_progress();
     let both = notices(&mut watches, 2).await;
-    assert!(matches!(both[..], [Notice::Events { id: 7, .. }, Notice::Progress(at)] if at == revision));
+    assert_eq!(events_of(&both[0]), (7, vec![revision]));
+    assert!(matches!(both[1..], [Notice::Progress(at)] if at == revision));
     fixture.services.gateway.close().await;
 }
 
@@ -159,6 +162,114 @@ async fn a_write_costs_only_the_watches_that_it_matches_for_any_key_or_range() {
     let of_stream = take_costs(gateway).await;
     assert_eq!((of_stream.turns, of_stream.events_read), (6, 18));
     gateway.close().await;
+}
+
+/// The revisions of the events that each watch has received.
+type Received = BTreeMap<i64, Vec<u64>>;
+
+/// Adds the events of these notices. Returns whether they end with the response to a progress request.
+fn receive(received: &mut Received, notices: Vec<Notice>) -> bool {
+    for notice in &notices {
+        if let Notice::Events { ids, events, .. } = notice {
+            for id in ids {
+                received.entry(*id).or_default().extend(events.iter().map(|event| event.current().modified));
+            }
+        }
+    }
+    matches!(notices.last(), Some(Notice::Progress(_)))
+}
+
+async fn receive_all(received: &mut Received, watches: &mut SpanWatches) {
+    watches.request_progress();
+    while !receive(received, notices(watches, 1).await) {}
+}
+
+#[tokio::test]
+async fn equal_watches_read_an_event_once_and_still_count_one_by_one() {
+    const WATCHES: i64 = 2000;
+    let fixture = Fixture::open().await;
+    let gateway = &fixture.services.gateway;
+    let subject = Subject { span: one("k"), ..Subject::default() };
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
+    for id in 0..WATCHES {
+        watches.create(id, subject.clone()).await.unwrap();
+        assert!(watches.next().unwrap().is_empty());
+    }
+    take_costs(gateway).await;
+
+    let first = fixture.put("k", 0).await;
+    let mut received = Received::new();
+    receive(&mut received, notices(&mut watches, 1).await);
+    let costs = take_costs(gateway).await;
+    assert_eq!((costs.examined, costs.turns, costs.events_read), (1, 1, 1));
+    assert!(received.len() < 1000, "one batch has {} responses", received.len());
+
+    // During the delivery, the watch that began the cursor ends, and a new one takes the id of a waiting one.
+    assert!(watches.cancel(0) && watches.cancel(WATCHES - 1));
+    watches.create(WATCHES - 1, subject).await.unwrap();
+    let second = fixture.put("k", 0).await;
+    receive_all(&mut received, &mut watches).await;
+    let mut expected: Received = (1..WATCHES - 1).map(|id| (id, vec![first, second])).collect();
+    expected.extend([(0, vec![first]), (WATCHES - 1, vec![second])]);
+    assert_eq!(received, expected);
+
+    assert_eq!(gateway.watches.open_by_user().into_values().collect::<Vec<_>>(), [1999]);
+    drop(watches);
+    assert!(gateway.watches.open_by_user().is_empty());
+    gateway.close().await;
+}
+
+#[tokio::test]
+async fn each_watch_gets_its_own_events_whenever_equal_ones_begin_and_end() {
+    let fixture = Fixture::open().await;
+    let mut random = fastrand::Rng::with_seed(7);
+    let mut watches = fixture.services.etcd.watches(fixture.caller(), false);
+    let mut writes = vec![("a", fixture.put("a", 0).await)];
+    let mut begun = BTreeMap::new();
+    let mut received = Received::new();
+    for _ in 0..1500 {
+        let key = ["a", "b"][random.usize(..2)];
+        let id = random.i64(0..24);
+        match random.u8(..4) {
+            0 => writes.push((key, fixture.put(key, 0).await)),
+            1 if watches.cancel(id) => {
+                begun.remove(&id);
+                received.remove(&id);
+            }
+            1 => {
+                // In the past, now, or in the future.
+                let start = (writes.last().unwrap().1 + random.u64(..6)).saturating_sub(2).max(writes[0].1);
+                let subject = Subject { span: one(key), start: start.cast_signed(), ..Subject::default() };
+                watches.create(id, subject).await.unwrap();
+                begun.insert(id, (key, start));
+            }
+            _ => {
+                tokio::task::yield_now().await;
+                receive(&mut received, watches.next().unwrap());
+            }
+        }
+
+        // No watch gets an event twice, too early, or after a hole.
+        for (id, revisions) in &received {
+            assert!(matching(&writes, begun[id]).starts_with(revisions), "watch {id}: {revisions:?}");
+        }
+        if random.u8(..20) == 0 && begun.values().all(|(_, start)| *start <= writes.last().unwrap().1) {
+            receive_all(&mut received, &mut watches).await;
+            for (id, watch) in &begun {
+                assert_eq!(
+                    received.get(id).cloned().unwrap_or_default(),
+                    matching(&writes, *watch),
+                    "watch {id}"
+                );
+            }
+        }
+    }
+    fixture.services.gateway.close().await;
+}
+
+/// The revisions of the writes that a watch of this key from this start must receive.
+fn matching(writes: &[(&str, u64)], (key, start): (&str, u64)) -> Vec<u64> {
+    writes.iter().filter(|write| write.0 == key && write.1 >= start).map(|write| write.1).collect()
 }
 
 #[tokio::test]

@@ -9,32 +9,25 @@
 //!   answers a progress request.
 //! - **Rights are checked after the events were read**, so none is sent that came after the right had ended.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
-use vaylix_engine::etcd::{KeyValue, Span};
-use vaylix_engine::state::{Entry, Event, History};
-use vaylix_gateway::for_services::{
-    Interest, Operation, Signal, Slot, StreamAudit, TURN_WORK, subject, usage,
-};
+use vaylix_engine::etcd::Span;
+use vaylix_engine::state::History;
+use vaylix_gateway::for_services::{Interest, Operation, Signal, StreamAudit, TURN_WORK, subject, usage};
 use vaylix_gateway::{Caller, Gateway, Metric, errors};
 use vaylix_policy::Keys;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::{self, allows};
+use super::watch_cursor::{Beginning, Cursor, KeyEvent, Subject, Turn};
 use super::{Change, Error, Etcd, LeaderCall, conclude};
 
 /// The most watches of one stream. Go's client puts all watches of a program on one stream.
 const WATCHES_MAX: usize = 10_000;
-
-/// A notice gets no further revision above this size.
-const NOTICE_BYTES: usize = 1024 * 1024;
-
-/// Replaces [`NOTICE_BYTES`] for a client that accepts fragments, which keep each message short.
-const FRAGMENTED_NOTICE_BYTES: usize = 16 * NOTICE_BYTES;
 
 /// [`SpanWatches::next`] adds no further notice to those of this size.
 const BATCH_BYTES: usize = 48 * 1024;
@@ -42,96 +35,17 @@ const BATCH_BYTES: usize = 48 * 1024;
 /// The events of one revision that a watch collects while the memory is full.
 const FOUND_WITHOUT_MEMORY_MAX: usize = 4096;
 
-/// The approximate size of an event in a response, without its keys and values.
-const EVENT_OVERHEAD_BYTES: usize = 96;
-
-/// The keys and options of a watch.
-#[derive(Clone, Debug, Default)]
-pub struct Subject {
-    /// The watched key or range.
-    pub span: Span,
-    /// The first revision; 0 for the next one.
-    pub start: i64,
-    /// Whether events have the key as it was before.
-    pub with_previous: bool,
-    /// Whether writes are left out.
-    pub skips_puts: bool,
-    /// Whether deletions are left out.
-    pub skips_deletes: bool,
-    /// Whether an idle watch sends progress notifications.
-    pub notifies: bool,
-    /// Whether the client takes a notice in fragments.
-    pub takes_fragments: bool,
-}
-
-/// The change of a key, as one watch shows it. It shares its keys and values with the history.
-#[derive(Clone, Debug)]
-pub struct KeyEvent {
-    id: EventId,
-    revision: u64,
-    base_revision: u64,
-    /// The entry after the change, or before it if the key is gone.
-    entry: Entry,
-    is_delete: bool,
-    previous: Option<Entry>,
-}
-
-/// On one node, events with the same id have the same content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct EventId {
-    position: u64,
-    has_previous: bool,
-}
-
-impl KeyEvent {
-    /// See [`EventId`].
-    #[must_use]
-    pub fn id(&self) -> EventId {
-        self.id
-    }
-
-    /// Whether the key is gone.
-    #[must_use]
-    pub fn is_delete(&self) -> bool {
-        self.is_delete
-    }
-
-    /// The key after the change. If it is gone, it has only its name and the revision of the change.
-    #[must_use]
-    pub fn current(&self) -> KeyValue {
-        if self.is_delete {
-            let key = Bytes::copy_from_slice(self.entry.key_bytes());
-            return KeyValue { key, modified: self.revision, ..KeyValue::default() };
-        }
-        KeyValue::of(&self.entry, self.base_revision)
-    }
-
-    /// The key before the change, if it existed and the watch asks for it.
-    #[must_use]
-    pub fn previous(&self) -> Option<KeyValue> {
-        self.previous.as_ref().map(|entry| KeyValue::of(entry, self.base_revision))
-    }
-
-    /// Its approximate size in a response.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        let current = if self.is_delete { 0 } else { self.entry.value().len() };
-        let previous = self.previous.as_ref().map_or(0, |entry| entry.value().len());
-        EVENT_OVERHEAD_BYTES + 2 * self.entry.key_bytes().len() + current + previous
-    }
-}
-
 /// What a stream has to send.
 #[derive(Debug)]
 pub enum Notice {
-    /// Events of one watch. A notice without events is a progress notification.
+    /// Events of equal watches. A notice without events is a progress notification.
     Events {
-        /// The id of the watch.
-        id: i64,
-        /// The watch is complete up to this revision.
+        /// The ids of the watches, in ascending order. There is at least one.
+        ids: Vec<i64>,
+        /// The watches are complete up to this revision.
         revision: u64,
         /// The events of whole revisions, in order.
-        events: Vec<KeyEvent>,
+        events: Arc<Vec<KeyEvent>>,
     },
     /// All watches are complete up to this revision.
     Progress(u64),
@@ -153,11 +67,16 @@ pub struct SpanWatches {
     signal: Arc<Signal>,
     client: u64,
     each: BTreeMap<i64, Watch>,
-    /// The watches that this round has yet to visit, in order; none between two rounds.
+    /// By the tag of their slots. No tag is used twice.
+    cursors: BTreeMap<i64, Cursor>,
+    last_tag: i64,
+    /// For each subject, the cursor that equal ones try to merge with.
+    offered: HashMap<Subject, i64>,
+    /// The cursors that this round has yet to visit, in order; none between two rounds.
     round: Option<VecDeque<i64>>,
-    /// The watches that the next round visits, besides those that the hub has woken.
+    /// The cursors that the next round visits, besides those that the hub has woken.
     pending: BTreeSet<i64>,
-    /// Whether a watch has had more to read in this round.
+    /// Whether a cursor has had more to read in this round.
     is_unfinished: bool,
     /// Whether the hub has woken the stream since this round began.
     is_due: bool,
@@ -173,35 +92,9 @@ pub struct SpanWatches {
 }
 
 struct Watch {
-    subject: Subject,
+    /// The tag of its cursor.
+    tag: i64,
     audit: StreamAudit,
-    slot: Arc<Slot>,
-    base_revision: u64,
-    /// Events below this revision are left out.
-    start: u64,
-    /// Up to this revision the user could not read the keys, so events must not show earlier values.
-    hidden: u64,
-    /// All events up to this revision have been sent.
-    complete: u64,
-    /// The number of the first unread event.
-    position: u64,
-    /// Whether the watch must read on without a wake-up: the hub reports only new events.
-    is_reading: bool,
-    /// Matching events that are not sent yet. Their last revision may be incomplete.
-    found: Vec<KeyEvent>,
-    found_bytes: usize,
-    /// Whether the watch has sent no event since the last [`SpanWatches::notify`].
-    is_quiet: bool,
-    must_notify: bool,
-}
-
-/// How a turn of a watch has ended.
-enum Turn {
-    Send(u64, Vec<KeyEvent>),
-    /// The watch has more to read.
-    Again,
-    Done,
-    Lost,
 }
 
 impl Etcd {
@@ -215,6 +108,9 @@ impl Etcd {
             caller,
             signal,
             each: BTreeMap::new(),
+            cursors: BTreeMap::new(),
+            last_tag: 0,
+            offered: HashMap::new(),
             round: None,
             pending: BTreeSet::new(),
             is_unfinished: false,
@@ -297,34 +193,23 @@ impl SpanWatches {
         let floor = floor(history, base_revision).max(root.compacted()).max(shown_from);
         // The request's buffer may be much larger than the keys in it.
         let subject = Subject { span: copied(&subject.span), ..subject };
+        self.last_tag += 1;
+        let tag = self.last_tag;
         let interest = Interest {
             user: identity.user().clone(),
             connection: self.caller.client.connection_id(),
             span: subject.span.clone(),
             filter: None,
-            tag: id,
+            tag,
             signal: Arc::clone(&self.signal),
         };
         let slot = gateway.watches.add(interest, history, usage::allowance(gateway))?;
         let after = start.saturating_sub(1).max(base_revision).min(revision);
         match history.position_after(after).ok().filter(|_| start >= floor) {
             Some(position) => {
-                let watch = Watch {
-                    subject,
-                    audit,
-                    slot,
-                    base_revision,
-                    start,
-                    hidden,
-                    complete: after,
-                    position,
-                    is_reading: true,
-                    found: Vec::new(),
-                    found_bytes: 0,
-                    is_quiet: true,
-                    must_notify: false,
-                };
-                self.each.insert(id, watch);
+                let beginning = Beginning { base_revision, start, hidden, complete: after, position };
+                self.cursors.insert(tag, Cursor::new(id, subject, slot, beginning));
+                self.each.insert(id, Watch { tag, audit });
                 self.is_due = true;
                 // The progress target may be below the start of this watch.
                 self.target = None;
@@ -340,8 +225,56 @@ impl SpanWatches {
 
     /// Ends a watch. Returns whether there was one.
     pub fn cancel(&mut self, id: i64) -> bool {
-        self.pending.remove(&id);
-        self.each.remove(&id).map(|watch| self.caller.gateway.watches.remove(&watch.slot)).is_some()
+        let Some(Watch { tag, .. }) = self.each.remove(&id) else { return false };
+        let cursor = self.cursors.get_mut(&tag).expect("each watch has a cursor");
+        cursor.ids.remove(&id);
+        self.caller.gateway.watches.release(&cursor.slot);
+        if cursor.ids.is_empty() {
+            self.remove_cursor(tag);
+        }
+        true
+    }
+
+    /// Ends all watches of a cursor, and returns their ids.
+    fn cancel_all(&mut self, tag: i64) -> BTreeSet<i64> {
+        let ids = self.cursors[&tag].ids.clone();
+        for id in &ids {
+            self.cancel(*id);
+        }
+        ids
+    }
+
+    /// The watches of the cursor still count towards the limits.
+    fn remove_cursor(&mut self, tag: i64) -> Cursor {
+        let cursor = self.cursors.remove(&tag).expect("the caller has found it");
+        self.caller.gateway.watches.silence(&cursor.slot);
+        self.pending.remove(&tag);
+        if cursor.is_offered {
+            self.offered.remove(&cursor.subject);
+        }
+        cursor
+    }
+
+    /// Merges an idle cursor into the offered one if they are level, and otherwise offers it instead.
+    fn merge(&mut self, tag: i64) {
+        let cursor = &self.cursors[&tag];
+        let offered = self.offered.get(&cursor.subject).copied();
+        if let Some(into) = offered
+            && self.cursors[&into].is_level_with(cursor)
+        {
+            let ids = self.remove_cursor(tag).ids;
+            for id in &ids {
+                self.each.entry(*id).and_modify(|watch| watch.tag = into);
+            }
+            self.cursors.entry(into).and_modify(|cursor| cursor.ids.extend(ids));
+            return;
+        }
+
+        self.offered.insert(cursor.subject.clone(), tag);
+        self.cursors.entry(tag).and_modify(|cursor| cursor.is_offered = true);
+        if let Some(replaced) = offered {
+            self.cursors.entry(replaced).and_modify(|cursor| cursor.is_offered = false);
+        }
     }
 
     /// Asks for a [`Notice::Progress`]. It waits until the state has reached the starts of all watches: a
@@ -358,10 +291,9 @@ impl SpanWatches {
 
     /// Schedules notifications for the watches that want them: those idle since the last call, or `all`.
     pub fn notify(&mut self, all: bool) {
-        for (id, watch) in self.each.iter_mut().filter(|(_, watch)| watch.subject.notifies) {
-            watch.must_notify |= std::mem::replace(&mut watch.is_quiet, true) || all;
-            if watch.must_notify {
-                self.pending.insert(*id);
+        for (tag, cursor) in &mut self.cursors {
+            if cursor.notify(all) {
+                self.pending.insert(*tag);
                 self.is_due = true;
             }
         }
@@ -394,38 +326,40 @@ impl SpanWatches {
             if self.round.is_none() && !self.begin_round(gateway.reader.history()) {
                 break;
             }
-            let Some(id) = self.round.as_mut().and_then(VecDeque::pop_front) else {
+            let Some(tag) = self.round.as_mut().and_then(VecDeque::pop_front) else {
                 self.end_round();
                 if self.decided.is_empty() {
                     continue;
                 }
                 break;
             };
-            let Some(watch) = self.each.get_mut(&id) else { continue };
-            let turn = watch.take_turn(&gateway, self.target, &mut work);
-            // A watch reads a revision to its end, so that a stream has one large revision in memory at most.
-            if matches!(turn, Turn::Again) && !watch.found.is_empty() {
-                self.round.get_or_insert_default().push_front(id);
+            let Some(cursor) = self.cursors.get_mut(&tag) else { continue };
+            let turn = cursor.take_turn(&gateway, self.target, &mut work);
+            if let Some((notice, notice_bytes)) = cursor.deliver(BATCH_BYTES - bytes) {
+                bytes += notice_bytes;
+                self.decided.push(notice);
             }
-            if watch.is_reading {
-                self.pending.insert(id);
+            // A cursor reads a revision to its end and delivers it, so that a stream has one large revision in
+            // memory at most.
+            if cursor.is_delivering() || matches!(turn, Turn::Again) && !cursor.found.is_empty() {
+                self.round.get_or_insert_default().push_front(tag);
             }
-            if watch.found.len() > FOUND_WITHOUT_MEMORY_MAX && gateway.memory.is_full() {
+            if cursor.is_reading {
+                self.pending.insert(tag);
+            }
+            if cursor.found.len() > FOUND_WITHOUT_MEMORY_MAX && gateway.memory.is_full() {
                 return Err(errors::outcome_unknown());
             }
-            self.is_unfinished |= watch.is_reading && !matches!(turn, Turn::Done);
-            match turn {
-                Turn::Send(revision, events) => {
-                    bytes += events.iter().map(KeyEvent::bytes).sum::<usize>().max(EVENT_OVERHEAD_BYTES);
-                    self.decided.push(Notice::Events { id, revision, events });
-                }
-                Turn::Lost => {
-                    self.cancel(id);
+            self.is_unfinished |= cursor.is_reading && !matches!(turn, Turn::Done);
+
+            if matches!(turn, Turn::Lost) {
+                let floor = gateway.reader.history().extent().floor + 1;
+                for id in self.cancel_all(tag) {
                     gateway.counters().increment(Metric::WatchResyncs);
-                    let floor = gateway.reader.history().extent().floor + 1;
                     self.decided.push(Notice::Compacted { id, floor });
                 }
-                Turn::Again | Turn::Done => {}
+            } else if !cursor.is_offered && cursor.may_merge() {
+                self.merge(tag);
             }
         }
         self.check(&gateway)?;
@@ -436,10 +370,14 @@ impl SpanWatches {
     /// Counts the events that are about to be sent.
     fn count_changes(&self) {
         for notice in &self.decided {
-            let Notice::Events { id, events, .. } = notice else { continue };
-            let subject = || self.each.get(id).map(|watch| sampled(&watch.subject.span)).unwrap_or_default();
-            self.caller.client.count_changes(events.len() as u64, subject);
-            self.caller.gateway.counters().add(Metric::WatchChanges, events.len() as u64);
+            let Notice::Events { ids, events, .. } = notice else { continue };
+            let subject = || {
+                let watch = self.each.get(&ids[0]);
+                watch.map(|watch| sampled(&self.cursors[&watch.tag].subject.span)).unwrap_or_default()
+            };
+            let count = (ids.len() * events.len()) as u64;
+            self.caller.client.count_changes(count, subject);
+            self.caller.gateway.counters().add(Metric::WatchChanges, count);
         }
     }
 
@@ -447,8 +385,8 @@ impl SpanWatches {
     fn begin_round(&mut self, history: &History) -> bool {
         if self.target.is_none() && self.requests > 0 {
             let revision = history.end().revision;
-            self.target =
-                Some(revision).filter(|revision| self.each.values().all(|watch| watch.start <= revision + 1));
+            let have_begun = self.cursors.values().all(|cursor| cursor.start <= revision + 1);
+            self.target = have_begun.then_some(revision);
         }
         if !std::mem::take(&mut self.is_due) && self.target.is_none() {
             return false;
@@ -457,7 +395,7 @@ impl SpanWatches {
         let mut due = std::mem::take(&mut self.pending);
         due.extend(self.signal.take_woken());
         self.round = Some(match self.target {
-            Some(_) => self.each.keys().copied().collect(),
+            Some(_) => self.cursors.keys().copied().collect(),
             None => due.into_iter().collect(),
         });
         true
@@ -493,20 +431,19 @@ impl SpanWatches {
         if std::mem::replace(&mut self.checked, identity.revision()) != identity.revision() {
             #[cfg(test)]
             crate::etcd::tests::count_steps(self.each.len());
-            let denied = self
-                .each
-                .iter()
-                .filter(|(_, watch)| !allows(&identity, Permission::Read, &watch.subject.span));
-            let denied: BTreeSet<_> = denied.map(|(id, _)| *id).collect();
-            for id in &denied {
-                self.cancel(*id);
-            }
-            self.decided.retain(|notice| !matches!(notice, Notice::Events { id, .. } if denied.contains(id)));
+            let is_denied = |cursor: &Cursor| !allows(&identity, Permission::Read, &cursor.subject.span);
+            let tags: Vec<_> =
+                self.cursors.iter().filter(|(_, cursor)| is_denied(cursor)).map(|(tag, _)| *tag).collect();
+            let denied: BTreeSet<_> = tags.into_iter().flat_map(|tag| self.cancel_all(tag)).collect();
+            // The watches of a notice have the same keys, so all or none of them are denied.
+            self.decided
+                .retain(|notice| !matches!(notice, Notice::Events { ids, .. } if denied.contains(&ids[0])));
             // In front, because a progress notification does not hold for these watches.
             self.decided.splice(..0, denied.into_iter().map(Notice::Denied));
             let audited = gateway.audited_prefixes();
             for watch in self.each.values_mut() {
-                watch.audit.update(self.caller.client.info(), &audited, Keys::Span(&watch.subject.span));
+                let keys = Keys::Span(&self.cursors[&watch.tag].subject.span);
+                watch.audit.update(self.caller.client.info(), &audited, keys);
             }
         }
         Ok(())
@@ -522,84 +459,9 @@ impl Drop for SpanWatches {
     fn drop(&mut self) {
         let hub = &self.caller.gateway.watches;
         hub.remove_client(self.client);
-        self.each.values().for_each(|watch| hub.remove(&watch.slot));
-    }
-}
-
-impl Watch {
-    /// Reads on, up to the revision `target` if there is one.
-    fn take_turn(&mut self, gateway: &Gateway, target: Option<u64>, work: &mut usize) -> Turn {
-        *work += 1;
-        #[cfg(test)]
-        crate::etcd::tests::count_steps(1);
-        let unread = gateway.watches.unread(&self.slot);
-        if !std::mem::replace(&mut self.is_reading, true) {
-            // The watch has sent all that it has read, and the revisions since then have had no event for it.
-            self.complete = self.complete.max(unread.before_gap);
-        }
-        let bytes_max = if self.subject.takes_fragments { FRAGMENTED_NOTICE_BYTES } else { NOTICE_BYTES };
-        let read = unread.read(gateway.reader.history(), self.position, |position, event| {
-            *work += 1;
-            if target.is_some_and(|target| event.revision > target) {
-                return false;
-            }
-            if self.matches(event) {
-                let event = self.shown(position, event);
-                let is_next = self.found.last().is_some_and(|last| last.revision < event.revision);
-                if is_next && self.found_bytes + event.bytes() > bytes_max {
-                    return false;
-                }
-                self.found_bytes += event.bytes();
-                self.found.push(event);
-            }
-            true
-        });
-        let Ok(stretch) = read else {
-            // A snapshot of another node numbers the events anew, and may have all that are missing.
-            let Ok(position) = gateway.reader.history().position_after(self.complete) else {
-                return Turn::Lost;
-            };
-            (self.position, self.found, self.found_bytes) = (position, Vec::new(), 0);
-            return Turn::Again;
-        };
-        self.position = stretch.next;
-        self.slot.advance(self.position);
-        self.is_reading = !stretch.is_end;
-        let complete = target.map_or(stretch.complete, |target| stretch.complete.min(target));
-        self.complete = self.complete.max(complete);
-        let is_done = stretch.is_end || Some(complete) == target;
-        let whole = self.found.partition_point(|event| event.revision <= complete);
-        if whole > 0 {
-            let rest = self.found.split_off(whole);
-            let events = std::mem::replace(&mut self.found, rest);
-            self.found_bytes = self.found.iter().map(KeyEvent::bytes).sum();
-            (self.is_quiet, self.must_notify) = (false, false);
-            return Turn::Send(complete, events);
-        }
-        if is_done && std::mem::take(&mut self.must_notify) && complete + 1 >= self.start {
-            return Turn::Send(complete, Vec::new());
-        }
-        if is_done { Turn::Done } else { Turn::Again }
-    }
-
-    fn matches(&self, event: &Event) -> bool {
-        let is_skipped = match event.current {
-            Some(_) => self.subject.skips_puts,
-            None => self.subject.skips_deletes || event.revision <= self.hidden,
-        };
-        event.revision >= self.start && !is_skipped && self.subject.span.contains(event.entry().key_bytes())
-    }
-
-    fn shown(&self, position: u64, event: &Event) -> KeyEvent {
-        let shows_previous = self.subject.with_previous && event.revision > self.hidden;
-        let previous = if shows_previous { event.previous.clone() } else { None };
-        KeyEvent {
-            id: EventId { position, has_previous: previous.is_some() },
-            revision: event.revision,
-            base_revision: self.base_revision,
-            entry: event.entry().clone(),
-            is_delete: event.current.is_none(),
-            previous,
+        for cursor in self.cursors.values() {
+            hub.silence(&cursor.slot);
+            cursor.ids.iter().for_each(|_| hub.release(&cursor.slot));
         }
     }
 }
