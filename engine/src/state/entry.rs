@@ -6,7 +6,6 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::hint::black_box;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
@@ -16,6 +15,9 @@ use triomphe::{Arc, ThinArc};
 
 /// Values of at least this many bytes are returned by reference instead of copied.
 const SHARE_BYTES_MIN: usize = 1024;
+
+/// The head of an entry, a usual key and a short value.
+const PREFETCHED_BYTES: usize = 112;
 
 /// A key, its value and attributes. Immutable and cheap to clone; ordered by the bytes of the key.
 #[derive(Clone)]
@@ -118,13 +120,9 @@ impl Entry {
         Self(entry)
     }
 
-    /// Loads the first two cache lines of the entry, and the last one.
+    /// Begins to load the start of the entry into the CPU cache.
     pub(super) fn prefetch(&self) {
-        black_box((
-            ThinArc::strong_count(&self.0),
-            self.0.slice.get(32).copied(),
-            self.0.slice.last().copied(),
-        ));
+        vaylix_heap::prefetch(self.0.heap_ptr(), PREFETCHED_BYTES);
     }
 
     /// The key as text; none if it is [binary](crate::key).

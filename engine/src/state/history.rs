@@ -28,6 +28,9 @@ use super::view::SystemRecords;
 /// What an entry takes besides its key and value: its counters, attributes, and the allocator's own bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 56;
 
+/// How many events ahead of its removal an event is prefetched.
+const PREFETCH_DISTANCE: usize = 8;
+
 /// Earlier versions of the system records that are kept.
 const PAST_RECORDS_MAX: usize = 256;
 
@@ -248,6 +251,10 @@ impl Events {
         while is_too_much(self)
             && let Some(event) = self.kept.pop_front()
         {
+            // The oldest events have long left the CPU cache.
+            if let Some(later) = self.kept.get(PREFETCH_DISTANCE) {
+                later.current.iter().chain(&later.previous).for_each(Entry::prefetch);
+            }
             self.first += 1;
             self.bytes -= event.bytes();
             self.floor = event.revision;

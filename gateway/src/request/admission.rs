@@ -8,7 +8,7 @@ use vaylix_consensus::Author;
 use vaylix_proto::reply::QUEUED;
 use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
 
-use super::AuditedResponse;
+use super::{AuditedResponse, Entry};
 use crate::hooks::Requester;
 use crate::write::{self, rules};
 use crate::{Identity, Listener, RequestContext};
@@ -91,6 +91,14 @@ impl AuthorizedRequest {
     #[must_use]
     pub fn may_follow_writes(&self) -> bool {
         self.is_write() && !self.authorized.needs.sees_earlier_writes()
+    }
+
+    /// Begins to load what the answer needs into the CPU cache.
+    pub(crate) fn prefetch(&self) {
+        vaylix_heap::prefetch(&raw const *self.authorized, size_of::<AuthorizedCommand>());
+        if let Some(entry) = &self.context.0 {
+            vaylix_heap::prefetch(&raw const **entry, size_of::<Entry>());
+        }
     }
 
     /// Numbers the write, so that the client can repeat it, and limits the answer to a transaction or range.

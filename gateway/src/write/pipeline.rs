@@ -20,6 +20,9 @@ use crate::request::AuditedResponse;
 use crate::request::admission::AuthorizedRequest;
 use crate::{Effects, Gateway};
 
+/// How many writes ahead of its answer a request is prefetched.
+const PREFETCH_DISTANCE: usize = 2;
+
 /// A write in flight. Dropping it does not cancel the write.
 #[must_use = "the answer says whether the write happened"]
 pub struct Pending {
@@ -80,6 +83,10 @@ impl Pipeline {
     }
 
     fn take_oldest(&mut self) -> Pending {
+        // The writes of a batch are answered together, when their requests have long left the CPU cache.
+        if let Some(later) = self.writes.get(PREFETCH_DISTANCE) {
+            later.admitted.prefetch();
+        }
         self.writes.pop_front().expect("the pipeline has a write")
     }
 }

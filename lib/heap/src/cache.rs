@@ -17,6 +17,7 @@ use std::ptr::null_mut;
 
 #[cfg(test)]
 use self::tests::CheckedSystem as System;
+use crate::prefetch;
 
 /// glibc's blocks hold 8 bytes more than a multiple of 16. The classes do too, so rounding wastes no memory.
 const SMALLEST_BYTES: usize = 24;
@@ -25,6 +26,9 @@ const ALIGN_BYTES: usize = 16;
 
 /// The classes reach 8 KiB, which holds the future of a request.
 const CLASSES: usize = 512;
+
+/// The processor loads the rest of a larger block by itself while that block is filled.
+const PREFETCHED_BYTES_MAX: usize = 256;
 
 thread_local! {
     /// It has no destructor, so it never allocates, and works until the thread is gone.
@@ -125,7 +129,12 @@ impl Cache {
             return None;
         }
         // SAFETY: this cache owns the block, and `push` has written an address to its start.
-        self.first[class.0].set(unsafe { block.cast::<*mut u8>().read() });
+        let next = unsafe { block.cast::<*mut u8>().read() };
+        self.first[class.0].set(next);
+        // The blocks of a batch were freed long ago, and have left the CPU cache.
+        if !next.is_null() {
+            prefetch(next, class.bytes().min(PREFETCHED_BYTES_MAX));
+        }
         self.bytes.set(self.bytes.get() - class.bytes());
         Some(block)
     }

@@ -2,9 +2,11 @@
 
 mod cache;
 mod growth;
+mod prefetch;
 
 pub use cache::{CachingAllocator, set_cache_limit};
 pub use growth::expect_growth;
+pub use prefetch::prefetch;
 
 /// Call it between freeing and allocating a large amount. glibc keeps freed memory for the thread that had allocated it,
 /// so another thread would take as much again. Other allocators need no such call.
