@@ -46,7 +46,7 @@ function ask(name, scope, plan) {
         { class: "banner bad" },
         "Restoring atomically replaces all keys in the cluster. Any writes made since the backup will be lost.",
       ),
-      (plan.prefixes?.warnings ?? []).map((warning) =>
+      [...(plan.warnings ?? []), ...(plan.prefixes?.warnings ?? [])].map((warning) =>
         h("p", { class: "banner warn restore-warning" }, visible(warning)),
       ),
       facts([
