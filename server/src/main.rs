@@ -22,6 +22,7 @@ mod options;
 mod own_files;
 mod package_secrets;
 mod recover;
+mod runtime;
 mod settings_file;
 mod shutdown_wait;
 mod signals;
@@ -31,10 +32,8 @@ mod value_parser;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::runtime::{Builder, Runtime};
-use vaylix_heap::{CachingAllocator, set_cache_limit};
+use vaylix_heap::CachingAllocator;
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
@@ -83,26 +82,6 @@ fn default_serving_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1))
 }
 
-/// A runtime whose worker threads have this name, and divide a cache of freed memory. The threads that it
-/// starts later do blocking work.
-fn start_runtime(name: &'static str, workers: usize, cache_bytes: usize) -> Result<Runtime, ServerError> {
-    let started = AtomicUsize::new(0);
-    let next_name =
-        move || if started.fetch_add(1, Ordering::Relaxed) < workers { name } else { "blocking" }.into();
-    let mut builder = Builder::new_multi_thread();
-    builder
-        .worker_threads(workers)
-        .thread_name_fn(next_name)
-        .on_thread_start(move || {
-            if std::thread::current().name() == Some(name) {
-                set_cache_limit(cache_bytes / workers);
-            }
-        })
-        .enable_all()
-        .build()
-        .map_err(ServerError::Runtime)
-}
-
 /// The exporter of spans, if the environment names a collector.
 fn telemetry() -> Result<Option<Telemetry>, ServerError> {
     let unusable = |error: &dyn std::fmt::Display| ServerError::Arguments(error.to_string());
@@ -124,6 +103,8 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
         );
     }
     let serving_threads = config.options.serving_threads.unwrap_or_else(default_serving_threads);
+    let start_runtime =
+        |name, workers, cache_bytes| runtime::start(name, workers, cache_bytes).map_err(ServerError::Runtime);
     let runtime = start_runtime("serving", serving_threads, SERVING_CACHE_BYTES)?;
     // The control plane's connections have a thread of their own, so probes are answered while all others are busy.
     let control = start_runtime("control-plane", 1, 0)?;
