@@ -16,11 +16,13 @@ use vaylix_proto::{Command, ErrorReply, Reply};
 #[cfg(test)]
 pub(crate) use self::alone::open;
 pub use self::costs::{Costs, take_costs};
-pub use crate::limits::TOKEN_LOGIN_EVENTS;
 use crate::{
     Admission, Authentication, ClientContext, Connection, Gateway, Limits, Listener, Lockout, ServerInfo,
     SessionState, Settings, audit,
 };
+
+/// The logins with one API token that the audit log has in full.
+pub const TOKEN_LOGIN_BURST: u32 = crate::limits::TOKEN_LOGIN_EVENTS.burst;
 
 /// A connection to the data plane from the loopback address.
 pub fn connection(id: u64) -> Connection {

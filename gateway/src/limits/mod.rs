@@ -26,7 +26,7 @@ pub(crate) const READ_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const REFUSAL_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logins with one API token that the audit log has in full: as many as passwords could cause.
-pub const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
+pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
 
 /// Reads of many keys that are answered for one user at once, off the threads that serve connections. Each
 /// takes memory for one frame; the others wait in order.

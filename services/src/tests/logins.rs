@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use vaylix_consensus::{Config, Node};
 use vaylix_gateway::tests::{
-    TOKEN_LOGIN_EVENTS, audit_log, begin_attempt, call, close_hasher, connection, pause_hasher, settings,
+    TOKEN_LOGIN_BURST, audit_log, begin_attempt, call, close_hasher, connection, pause_hasher, settings,
 };
 use vaylix_gateway::{Administrator, Authentication, Caller, Gateway, Listener, Settings, errors};
 use vaylix_proto::{Command, Credential, api_token};
@@ -285,5 +285,5 @@ async fn tokens_cost_no_hash_cause_no_lockout_and_do_not_flood_the_audit_log() {
         assert_eq!(log_in("vaylix", valid.text.expose()).await, Ok(()));
         logins += 1;
     }
-    assert!(logins > TOKEN_LOGIN_EVENTS.burst, "refused logins hide no valid one: {logins}");
+    assert!(logins > TOKEN_LOGIN_BURST, "refused logins hide no valid one: {logins}");
 }
