@@ -96,12 +96,6 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref()).map_err(ServerError::Runtime)?;
-    if cfg!(debug_assertions) {
-        tracing::warn!(
-            "this is a slow debug build: for production or benchmarks, run `cargo build --release` and start \
-             target/release/vaylix"
-        );
-    }
     let serving_threads = config.options.serving_threads.unwrap_or_else(default_serving_threads);
     let start_runtime =
         |name, workers, cache_bytes| runtime::start(name, workers, cache_bytes).map_err(ServerError::Runtime);

@@ -284,6 +284,12 @@ fn announce(
         WalSync::Sync => "on disk",
     };
     info!("data in {}, acknowledged writes are {durability}", options.data_dir.display());
+    if cfg!(debug_assertions) {
+        warn!(
+            "this is a slow debug build: for production or benchmarks, run `cargo build --release` and start \
+             target/release/vaylix"
+        );
+    }
     let password_file = match &config.credentials {
         Credentials::Generated(_) => Some(config.generated_password_file()).filter(|file| file.exists()),
         _ => options.password_file.clone(),
