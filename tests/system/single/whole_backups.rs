@@ -688,19 +688,19 @@ fn a_local_file_is_restored_only_if_it_is_plain_and_matches_its_manifest() {
 
 #[test]
 fn entries_beyond_the_size_limits_are_announced_restored_and_listed() {
-    let server = Server::start(&["--max-value-bytes", "16"]).unwrap();
+    let server = Server::start(&["--max-value-bytes", "100"]).unwrap();
     let at = admin_address(&server);
     let dir = TempDir::new().unwrap();
     let file = file_in(&dir, "large.json");
     // gRPC clients accept messages of 4 MiB by default.
     let key = "k".repeat(4 << 20);
-    let entries = format!(r#"[{{"key":"{key}","value":""}},{{"key":"z","value":"{}"}}]"#, "v".repeat(17));
+    let entries = format!(r#"[{{"key":"{key}","value":""}},{{"key":"z","value":"{}"}}]"#, "v".repeat(101));
     let header = r#""version":1,"created_at_ms":1,"source_engine_version":3,"source_sequence":0"#;
     fs::write(&file, format!(r#"{{{header},"entries":{entries}}}"#)).unwrap();
 
     let warnings = [
         "the longest key in the backup has 4194304 bytes, but the limit is 1024",
-        "the longest value in the backup has 17 bytes, but the limit is 16",
+        "the longest value in the backup has 101 bytes, but the limit is 100",
     ];
     run(&at, &format!("backup restore --file {file} --yes")).fails(0, &warnings);
 
