@@ -48,7 +48,8 @@ pub async fn call(
     client: &mut ClientContext,
     command: Command,
 ) -> Result<Reply, ErrorReply> {
-    let (opcode, now) = (Some(command.opcode()), Instant::now());
+    let opcode = Some(command.opcode());
+    let now = Instant::now();
     let context = match client.context([1; 16], opcode, now) {
         Some(context) => context,
         None => match client.wait_for_context([1; 16], opcode, now).await {

@@ -165,7 +165,8 @@ async fn serve<S: Service>(
     let tracker = place.tracker();
     let (limits, mut closing) = (&shared.limits, shared.closing.subscribe());
     let service = service_fn({
-        let (tracker, shared) = (Arc::clone(tracker), Arc::clone(shared));
+        let tracker = Arc::clone(tracker);
+        let shared = Arc::clone(shared);
         move |request: http::Request<hyper::body::Incoming>| {
             let mut in_progress = tracker.begin();
             let (shared, conn) = (Arc::clone(&shared), conn.clone());
